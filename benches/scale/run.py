@@ -26,6 +26,7 @@ from pathlib import Path
 sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("benches", "tests/scripts")]
 
 import growth
+import overload
 import partitions
 import slow_disk
 import watches
@@ -465,7 +466,7 @@ def overwrites(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
 DEFAULT_PARTS = [transfers, hints, collections, experiments, python, requests]
 OTHER_PARTS = [latency, distance, lifecycle, deletes, expiries, documents, mixed, scrub, removals, queue, overwrites]
-MODULES = [partitions, slow_disk, growth, watches]
+MODULES = [partitions, overload, slow_disk, growth, watches]
 PARTS = {
     part.__name__: part
     for parts in [DEFAULT_PARTS, OTHER_PARTS, [loaded, connections], *(module.PARTS for module in MODULES)]

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 mod bench;
 pub(super) mod change;
 mod dump;
+mod hot_keys;
 pub(crate) mod members;
 mod metrics;
 mod recover;
@@ -34,6 +35,7 @@ pub(crate) enum ClusterCommand {
     Recover(recover::RecoverCommand),
     Repair(repair::RepairCommand),
     AntiEntropy(anti_entropy::AntiEntropyCommand),
+    HotKeys(hot_keys::HotKeysCommand),
     Metrics(metrics::MetricsCommand),
     Dump(dump::DumpCommand),
     Bench(bench::BenchCommand),
@@ -56,6 +58,7 @@ impl ClusterCommand {
             Self::Recover(command) => block_on(command.run()),
             Self::Repair(command) => block_on(command.run()),
             Self::AntiEntropy(command) => block_on(command.run()),
+            Self::HotKeys(command) => block_on(command.run()),
             Self::Metrics(command) => block_on(command.run()),
             Self::Dump(command) => block_on(command.run()),
             Self::Bench(command) => block_on(command.run()),

@@ -206,6 +206,7 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Monitor, Request::Status),
         (Monitor, Request::QuickStatus),
         (Monitor, Request::Links),
+        (ReadBucket, Request::HotKeys { bucket: Some("lww".to_owned()) }),
         (Monitor, Request::Metrics),
         (Monitor, Request::AntiEntropy { partition: None }),
         (Monitor, Request::WatchMembers { after: None, wait_ms: 0 }),

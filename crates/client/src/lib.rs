@@ -56,7 +56,7 @@ pub use chinwag_protocol::tls::TlsFiles;
 pub use chinwag_protocol::wire::{ConsistencyError, ErrorCode, ErrorResponse};
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, DialError, EndpointKind, Guarantees, GuaranteesError, HandshakeMismatch,
-    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, metrics, staleness, typed,
+    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, hot_keys, metrics, staleness, typed,
 };
 pub use client::{
     AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, ConflictingDelete, CursorError,

@@ -5,15 +5,18 @@
 //! builds preference lists, sends requests to replicas, and executes read repair and the storing of hints.
 //! `get` and `put` start requests and build the responses. `quorum` counts responses towards the read quorum
 //! and the write quorum. `read_policy` decides which replicas a get contacts and repairs. `typed` adds a read
-//! to the writes of typed buckets. `staleness` counts stale reads. `bounded` serves gets with a maximum
+//! to the writes of typed buckets, and `combining` joins those of one key. `hot_keys` finds the most costly keys.
+//! `staleness` counts stale reads. `bounded` serves gets with a maximum
 //! staleness, which `safe_time` proves. `large_reads` limits the memory of the values that gets hold.
 //!
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
 //! CASPaxos instead of quorum reads and writes: see the `registers` module.
 
 mod bounded;
+mod combining;
 mod error;
 mod get;
+pub(crate) mod hot_keys;
 pub(crate) mod import;
 mod large_reads;
 pub(crate) mod outcomes;
@@ -40,8 +43,10 @@ use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{ErrorResponse, RequestOptions};
 use chinwag_storage::{ContextKey, HlcTimestamp, KeyState};
 use chinwag_topology::{Capability, Quorum, QuorumRequirement, QuorumRule};
+use combining::BusyKeys;
 use error::ReplicaError;
 pub(crate) use get::ClientGet;
+use hot_keys::HotKeys;
 use outcomes::{RequestOutcomes, Responder};
 use parking_lot::Mutex;
 use pending::{
@@ -78,6 +83,8 @@ pub(crate) struct Coordinator {
     pub(crate) non_primary_requests: Counter,
     pub(crate) session_tokens: SessionTokens,
     pub(crate) safe_times: SafeTimes,
+    pub(crate) hot_keys: Mutex<HotKeys>,
+    busy_keys: Arc<BusyKeys>,
     this: Weak<Self>,
     config: Arc<Config>,
     context: Arc<NodeContext>,
@@ -114,6 +121,8 @@ impl Coordinator {
             session_tokens,
             safe_times,
             replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
+            hot_keys: Mutex::new(HotKeys::new(Instant::now())),
+            busy_keys: Arc::default(),
             this: this.clone(),
             pending: Mutex::new(PendingRequests::new(config.limits.memory_budget().replication)),
             import_backlog: Semaphore::new(
@@ -553,9 +562,4 @@ pub(crate) const TRANSFER_TIMEOUT_MS: u32 = u32::MAX;
 /// Returns the deadline of a request that starts now.
 pub(crate) fn deadline(timeout_ms: u32) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms.into())
-}
-
-/// Returns the time until `deadline` as a request timeout, which is at least 1 ms.
-pub(crate) fn remaining_ms(deadline: Instant) -> u32 {
-    u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX).max(1)
 }

@@ -61,9 +61,6 @@ pub trait WallClock: fmt::Debug + Send + Sync {
 pub trait SimulatedProcessor: fmt::Debug + Send + Sync {
     /// Waits for as long as the node needs for one request, after those that arrived earlier.
     fn serve(&self) -> Pin<Box<dyn Future<Output = ()> + Send>>;
-
-    /// Returns the time that the node needs for the requests that are waiting, and for `further_requests`.
-    fn backlog(&self, further_requests: u32) -> Duration;
 }
 
 /// Measures how long a node's thread has had no task to run. Background work adapts to that time.

@@ -62,6 +62,7 @@ mod coordinator;
 mod counters;
 pub mod environment;
 mod foreground_load;
+mod gate;
 mod key_location;
 mod metadata;
 pub mod node;

@@ -49,7 +49,7 @@ use crate::repair::{
     removed_values, scrubber, subtotals,
 };
 use crate::replica::{Replica, ReplicaHandler};
-use crate::service::{Listeners, NodeService, RequestQueue, RespFrontEnds, WatchRegistry};
+use crate::service::{InProcessHandler, Listeners, NodeService, RespFrontEnds, WatchRegistry};
 use crate::transport::data::ConnectionPool;
 use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointError};
 use crate::transport::gossip::GossipTransport;
@@ -183,13 +183,13 @@ impl Node {
     /// Returns a request handler for a client in the same process. Such a client has unlimited access, and must
     /// limit its own requests in flight.
     pub fn in_process(&self) -> Arc<dyn RequestHandler> {
-        self.service.clone()
+        Arc::new(InProcessHandler::for_own_thread(self.service.clone()))
     }
 
-    /// Like [`in_process`](Self::in_process), for clients on other tokio runtimes. Their requests pass through a queue, and run on
-    /// the node's runtime.
+    /// Like [`in_process`](Self::in_process), for clients on other tokio runtimes. Their requests still run on the
+    /// node's runtime.
     pub fn request_queue(&self) -> Arc<dyn RequestHandler> {
-        RequestQueue::start(self.service.clone())
+        Arc::new(InProcessHandler::for_other_threads(self.service.clone()))
     }
 
     /// Returns the advertised gossip address.
@@ -266,7 +266,7 @@ impl Node {
 
     /// Returns the memory for the requests and responses of the node's clients, for a gateway in the same process.
     pub fn request_memory(&self) -> MemoryPool {
-        self.service.listeners.admission.memory.clone()
+        self.service.listeners.gate.memory.clone()
     }
 
     /// Changes [`NodeLimits::repair_bandwidth`](crate::NodeLimits::repair_bandwidth).
@@ -300,9 +300,9 @@ impl Node {
 
         // Stop accepting requests, and let those in flight finish.
         listeners.closing.cancel();
-        if timeout(IN_FLIGHT_TIMEOUT, listeners.request_tasks.wait()).await.is_err() {
+        if timeout(IN_FLIGHT_TIMEOUT, listeners.gate.in_flight.wait()).await.is_err() {
             tracing::warn!(
-                requests = listeners.request_tasks.len(),
+                requests = listeners.gate.in_flight.len(),
                 "shutting down with requests still in flight"
             );
         }
@@ -331,7 +331,7 @@ impl Node {
 
     /// Returns the number of running tasks.
     fn tasks(&self) -> usize {
-        self.service.context.tasks.len() + self.service.listeners.request_tasks.len()
+        self.service.context.tasks.len() + self.service.listeners.gate.in_flight.len()
     }
 
     async fn stop(&self) {
@@ -342,7 +342,7 @@ impl Node {
             endpoint.quic.close(0u32.into(), b"stopping");
         }
         // A finishing request may spawn another task, such as its read repair.
-        let ended = context.tasks.wait_together_with(&listeners.request_tasks);
+        let ended = context.tasks.wait_together_with(&listeners.gate.in_flight);
         if timeout(STOP_TIMEOUT, ended).await.is_err() {
             tracing::error!(
                 tasks = self.tasks(),
@@ -488,6 +488,7 @@ fn start_tasks(
     let span = tracing::debug_span!("node", name = %service.config.name);
     let tasks = &service.context.tasks;
     tasks.with_runtime(environment.gossip_runtime.clone()).spawn(gossip_task.instrument(span.clone()));
+    tasks.spawn(service.clone().serve_queue().instrument(span.clone()));
     tasks.spawn(serve(service.clone(), data).instrument(span.clone()));
     let coordinator = service.coordinator.clone();
     let replica = service.replica.clone();
@@ -540,10 +541,10 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
     let closing = service.listeners.closing.clone();
     let server_context = ServerContext {
         tasks: tasks.clone(),
-        request_tasks: service.listeners.request_tasks.clone(),
         queues: service.context.queues.clone(),
         authorizer: service.access.authorizer.clone(),
-        admission: service.listeners.admission.clone(),
+        gate: service.listeners.gate.clone(),
+        stalls: service.context.stalls.clone(),
         closing: closing.clone(),
         stop: service.context.stop.clone(),
         streams: service.listeners.streams.clone(),

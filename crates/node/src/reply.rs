@@ -9,32 +9,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{EnqueueError, FrameAdmission, FrameSender, QueuedFrames, SMALL_BYTES_MAX};
+use chinwag_protocol::listing::PollRequest;
 use chinwag_protocol::memory::{MemoryAccount, MemoryCharge};
 use chinwag_protocol::wire::{ErrorResponse, Response};
 use chinwag_topology::ClusterVersion;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::{Instant, sleep};
-use tokio_util::task::task_tracker::TaskTrackerToken;
+use tokio::time::sleep;
+use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
-use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
+use crate::gate::{Deadline, Gate, Ticket, memory_for};
 
 /// The number of a stream's request permits that deliberately delayed responses may never use.
 const RESERVED_PERMITS: usize = 128;
+/// The memory of a waiting watch, besides that of any request.
+const WAITING_WATCH_BYTES: usize = 5 << 10;
 
 /// Starts a client's read again, after its response did not fit in the connection's memory.
 pub(crate) trait ReadRepeater: Send + Sync {
-    /// Executes `read` once there is memory for a response of `length` bytes, or rejects it.
-    fn repeat_read(self: Arc<Self>, read: RepeatableRead, length: usize, reply: ReplyHandle);
-}
-
-/// An encoded client request that changes nothing.
-#[derive(Debug, Clone)]
-pub(crate) struct RepeatableRead {
-    pub(crate) body: Bytes,
-    pub(crate) arrived_at: Instant,
+    /// Executes the encoded request `read` once there is memory for a response of `length` bytes, or rejects it.
+    fn repeat_read(self: Arc<Self>, read: Bytes, length: usize, reply: ReplyHandle);
 }
 
 /// A response to a peer, whose form can depend on that peer's release.
@@ -51,11 +47,14 @@ pub(crate) struct ResponseStream {
     pub(crate) level: Option<u16>,
     pub(crate) frames: FrameSender,
     pub(crate) memory: MemoryAccount,
+    pub(crate) gate: Arc<Gate>,
+    /// Tracks the writes that are in flight without one of the stream's permits.
+    pub(crate) forwarded_puts: TaskTracker,
     pub(crate) repeater: Weak<dyn ReadRepeater>,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// Counts the connections that are closed for protocol errors.
     pub(crate) rejections: Arc<RejectionCounters>,
-    /// The size of the last response, which admission control uses as an estimate for the next.
+    /// The size of the last response, which the gate uses as an estimate for the next.
     pub(crate) last_response_bytes: AtomicUsize,
     /// The connection's round-trip time in microseconds, as of the latest batch of requests.
     pub(crate) round_trip_us: AtomicU64,
@@ -118,12 +117,12 @@ impl ResponseStream {
 pub(crate) struct ReplyHandle {
     pub(crate) stream: Arc<ResponseStream>,
     call: u64,
+    pub(crate) ticket: Ticket,
     /// One of the stream's request permits.
     permit: Option<OwnedSemaphorePermit>,
-    /// The memory of a client's request, which passes to the response.
-    pub(crate) memory: Option<MemoryCharge>,
-    pub(crate) read: Option<RepeatableRead>,
-    _in_flight: TaskTrackerToken,
+    forwarded_put: Option<TaskTrackerToken>,
+    /// The encoded request, if it is a client's request that changes nothing.
+    pub(crate) read: Option<Bytes>,
 }
 
 impl ReplyHandle {
@@ -135,7 +134,7 @@ impl ReplyHandle {
     /// Sends a response to a client. Returns false if the request is repeated instead, because it is a read whose
     /// response does not fit in memory now.
     fn send_to_client(mut self, response: &Response) -> bool {
-        let mut memory = self.memory.take().unwrap_or_else(|| self.stream.memory.charge(0));
+        let mut memory = self.ticket.memory.take().unwrap_or_else(|| self.stream.memory.charge(0));
         let mut needed = 0;
         let pushed = self.stream.push(self.call, response, |length, _| {
             needed = length;
@@ -162,8 +161,15 @@ impl ReplyHandle {
     }
 
     /// Returns a batch of only this request, for a dispatch that was postponed. The batch takes over the request's permit.
-    pub(crate) fn take_batch<'a>(&'a mut self, request_tasks: &'a TaskGroup) -> Option<ReplyBatch<'a>> {
-        Some(ReplyBatch::new(&self.stream, self.permit.take()?, request_tasks))
+    pub(crate) fn take_batch(&mut self) -> Option<ReplyBatch<'_>> {
+        Some(ReplyBatch::new(&self.stream, self.permit.take()?))
+    }
+
+    /// Returns the permit of a forwarded put to its stream. Such a put waits for other nodes, whose own requests may need the
+    /// permit.
+    pub(crate) fn release_permit(&mut self) {
+        self.forwarded_put = Some(self.stream.forwarded_puts.token());
+        self.permit = None;
     }
 
     /// Returns the estimated round-trip time to the requester.
@@ -189,16 +195,11 @@ pub(crate) struct ReplyBatch<'a> {
     pub(crate) stream: &'a Arc<ResponseStream>,
     /// One request permit for each request of the batch.
     permits: OwnedSemaphorePermit,
-    request_tasks: &'a TaskGroup,
 }
 
 impl<'a> ReplyBatch<'a> {
-    pub(crate) const fn new(
-        stream: &'a Arc<ResponseStream>,
-        permits: OwnedSemaphorePermit,
-        request_tasks: &'a TaskGroup,
-    ) -> Self {
-        Self { stream, permits, request_tasks }
+    pub(crate) const fn new(stream: &'a Arc<ResponseStream>, permits: OwnedSemaphorePermit) -> Self {
+        Self { stream, permits }
     }
 
     /// Decodes the request in a frame. Closes the connection if the frame is malformed.
@@ -213,45 +214,36 @@ impl<'a> ReplyBatch<'a> {
     }
 
     /// Returns the handle for responding to `call` later.
-    pub(crate) fn defer(&mut self, call: u64) -> ReplyHandle {
+    pub(crate) fn defer(
+        &mut self,
+        call: u64,
+        deadline: Deadline,
+        memory: Option<MemoryCharge>,
+    ) -> ReplyHandle {
         let permit = self.permits.split(1).expect("one permit was acquired for each request");
         ReplyHandle {
             stream: self.stream.clone(),
             call,
+            ticket: self.stream.gate.ticket(deadline, memory),
             permit: Some(permit),
-            memory: None,
+            forwarded_put: None,
             read: None,
-            _in_flight: self.request_tasks.token(),
         }
     }
 }
 
 /// The handle for responding to a client.
 #[derive(Debug)]
-pub(crate) struct ClientReply {
-    to: Recipient,
-    /// The instant at which the request arrived, before any wait in the node.
-    pub(crate) began: Instant,
-}
-
-#[derive(Debug)]
-enum Recipient {
+pub(crate) enum ClientReply {
     Stream(ReplyHandle),
-    InProcess { sender: oneshot::Sender<Response>, memory: MemoryCharge, _in_flight: TaskTrackerToken },
+    InProcess { sender: oneshot::Sender<Response>, ticket: Ticket },
 }
 
 impl ClientReply {
-    pub(crate) const fn on_stream(reply: ReplyHandle, began: Instant) -> Self {
-        Self { to: Recipient::Stream(reply), began }
-    }
-
-    pub(crate) const fn in_process(
-        sender: oneshot::Sender<Response>,
-        memory: MemoryCharge,
-        in_flight: TaskTrackerToken,
-        began: Instant,
-    ) -> Self {
-        Self { to: Recipient::InProcess { sender, memory, _in_flight: in_flight }, began }
+    pub(crate) const fn deadline(&self) -> Deadline {
+        match self {
+            Self::Stream(ReplyHandle { ticket, .. }) | Self::InProcess { ticket, .. } => ticket.deadline,
+        }
     }
 
     pub(crate) fn send(self, response: Result<Response, ErrorResponse>) {
@@ -261,25 +253,41 @@ impl ClientReply {
     /// Like [`send`](Self::send), but returns false if the request will be [repeated](ReadRepeater) instead.
     pub(crate) fn try_send(self, response: Result<Response, ErrorResponse>) -> bool {
         let response = response.unwrap_or_else(Response::Error);
-        match self.to {
-            Recipient::Stream(reply) => reply.send_to_client(&response),
-            Recipient::InProcess { sender, .. } => {
+        match self {
+            Self::Stream(reply) => reply.send_to_client(&response),
+            Self::InProcess { sender, .. } => {
                 sender.send(response).ok();
                 true
             }
         }
     }
 
-    /// Releases the request's permits and waits until the client disconnects. Meant for long-running
-    /// read-only requests that have their own concurrency limit.
+    /// Moves the request's memory to the pool of the waiting watches, and returns that charge. A gateway charges the watches of
+    /// its own connections.
+    pub(crate) fn reserve_for_watch(
+        &mut self,
+        request: &PollRequest,
+    ) -> Result<Option<MemoryCharge>, ErrorResponse> {
+        let Self::Stream(ReplyHandle { stream, ticket: Ticket { memory: Some(memory), .. }, .. }) = self
+        else {
+            return Ok(None);
+        };
+        let charge = stream
+            .memory
+            .try_reserve_for_watch(WAITING_WATCH_BYTES + memory_for(codec::encode(request).len()));
+        memory.set(0);
+        charge.map(Some).ok_or_else(|| stream.gate.reject_watch())
+    }
+
+    /// Releases the request's permit and waits until the client disconnects. This method is meant for long-running
+    /// read-only requests, whose number only their memory limits.
     pub(crate) async fn release_and_wait_closed(&mut self) {
-        match &mut self.to {
-            Recipient::Stream(reply) => {
+        match self {
+            Self::Stream(reply) => {
                 reply.permit = None;
-                reply.memory = None;
                 reply.stream.connection.closed().await;
             }
-            Recipient::InProcess { sender, .. } => sender.closed().await,
+            Self::InProcess { sender, .. } => sender.closed().await,
         }
     }
 
@@ -287,7 +295,7 @@ impl ClientReply {
     pub(crate) async fn send_keepalives(&self) -> Infallible {
         loop {
             sleep(Duration::from_secs(5)).await;
-            if let Recipient::Stream(reply) = &self.to {
+            if let Self::Stream(reply) = self {
                 reply.stream.frames.push_keepalive();
             }
         }
@@ -295,35 +303,36 @@ impl ClientReply {
 
     /// Returns the request's memory, unless it has been released.
     pub(crate) const fn memory(&mut self) -> Option<&mut MemoryCharge> {
-        match &mut self.to {
-            Recipient::Stream(reply) => reply.memory.as_mut(),
-            Recipient::InProcess { memory, .. } => Some(memory),
+        match self {
+            Self::Stream(ReplyHandle { ticket, .. }) | Self::InProcess { ticket, .. } => {
+                ticket.memory.as_mut()
+            }
         }
     }
 
     /// Releases the request's memory. Returns true if a short response can be delayed without blocking other
     /// requests on the stream.
     pub(crate) fn release_memory(&mut self) -> bool {
-        let Recipient::Stream(ReplyHandle { permit: Some(permit), memory, .. }) = &mut self.to else {
+        let Self::Stream(ReplyHandle { permit: Some(permit), ticket, .. }) = self else {
             return true;
         };
-        *memory = None;
+        ticket.memory = None;
         permit.semaphore().available_permits() >= RESERVED_PERMITS
     }
 
     /// Returns the estimated round-trip time to the client, which is zero within this process.
     pub(crate) fn round_trip(&self) -> Duration {
-        match &self.to {
-            Recipient::Stream(reply) => reply.round_trip(),
-            Recipient::InProcess { .. } => Duration::ZERO,
+        match self {
+            Self::Stream(reply) => reply.round_trip(),
+            Self::InProcess { .. } => Duration::ZERO,
         }
     }
 
     /// Returns true if the client has disconnected.
     pub(crate) fn is_abandoned(&self) -> bool {
-        match &self.to {
-            Recipient::Stream(reply) => reply.is_abandoned(),
-            Recipient::InProcess { sender, .. } => sender.is_closed(),
+        match self {
+            Self::Stream(reply) => reply.is_abandoned(),
+            Self::InProcess { sender, .. } => sender.is_closed(),
         }
     }
 }

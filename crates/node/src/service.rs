@@ -3,13 +3,14 @@
 //! `peer` dispatches the requests of other nodes. `pages` serves dumps. `metrics` reports on this
 //! node and `status` on the cluster. `admin` executes operators' changes. `listing`, `conflicts` and `watches`
 //! cover many keys, and query all primaries through `coverage`. `bulk` exports and imports buckets. `resp` keeps
-//! track of the Redis front ends. `in_process` admits the clients in this process, and `parking` lets requests wait for a slow disk.
+//! track of the Redis front ends. `in_process` serves the clients in this process, and `parking` lets requests wait for a slow disk.
 
 mod admin;
 mod bucket_lifecycle;
 mod bulk;
 mod conflicts;
 mod coverage;
+mod hot_keys;
 mod in_process;
 mod listing;
 pub(crate) mod metrics;
@@ -36,10 +37,9 @@ use chinwag_protocol::wire::{
     ErrorResponse, LocateResponse, MemberInfo, Request, Response, RingInfo, ZoneInfo,
 };
 use chinwag_storage::Store;
-pub(crate) use in_process::RequestQueue;
+pub(crate) use in_process::InProcessHandler;
 use rand::RngExt;
 pub(crate) use resp::RespFrontEnds;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
@@ -52,15 +52,15 @@ use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::coordinator::outcomes::Responder;
 use crate::coordinator::{ClientGet, Coordinator};
+use crate::gate::{Deadline, Gate, QueuedRequest, Rejection, TimeSlice, memory_for};
 use crate::registers::{RegisterService, is_paxos_tag};
 use crate::repair::{RepairService, anti_entropy};
 use crate::replica::{Replica, ReplicaHandler};
-use crate::reply::{ClientReply, ReadRepeater, RepeatableRead, ReplyBatch, ReplyHandle, ResponseStream};
-use crate::transport::admission::{AdmissionControl, memory_for, memory_wait};
+use crate::reply::{ClientReply, ReadRepeater, ReplyBatch, ReplyHandle, ResponseStream};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::DatagramCounters;
 use crate::transport::inbox::ReceivedRequest;
-use crate::transport::serve::StreamService;
+use crate::transport::serve::{StreamService, memory_deadline};
 
 /// All components of a running node, and the listeners through which it receives requests.
 pub(crate) struct NodeService {
@@ -93,10 +93,8 @@ impl fmt::Debug for NodeService {
 pub(crate) struct Listeners {
     /// The data endpoint, for peers and clients, and the gossip endpoint.
     pub(crate) endpoints: [Endpoint; 2],
-    pub(crate) admission: Arc<AdmissionControl>,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) datagrams: Arc<DatagramCounters>,
-    /// Tracks the requests in flight.
-    pub(crate) request_tasks: TaskGroup,
     /// Tracks the streams that have not been closed gracefully yet.
     pub(crate) streams: TaskGroup,
     /// Cancelled when the node stops accepting requests.
@@ -114,21 +112,11 @@ impl Listeners {
         let processor = endpoints[0].processor.clone();
         Self {
             endpoints,
-            admission: AdmissionControl::new(&config.limits, context.stalls.clone(), processor).into(),
+            gate: Gate::new(&config.limits, new_tasks(), processor).into(),
             datagrams,
-            request_tasks: new_tasks(),
             streams: new_tasks(),
             closing: context.stop.child_token(),
         }
-    }
-
-    fn in_process_reply(&self, sender: oneshot::Sender<Response>, arrived_at: Instant) -> ClientReply {
-        ClientReply::in_process(
-            sender,
-            self.admission.in_process_memory.charge(0),
-            self.request_tasks.token(),
-            arrived_at,
-        )
     }
 }
 
@@ -152,16 +140,17 @@ impl StreamService for NodeService {
         self: &Arc<Self>,
         batch: Drain<'_, ReceivedRequest>,
         replies: ReplyBatch<'_>,
+        slice: &mut TimeSlice,
     ) -> Option<()> {
-        self.admit_peer_requests(batch, replies).await
+        self.serve_peer_requests(batch, replies, slice).await
     }
 
-    fn dispatch_client_request(self: &Arc<Self>, request: Request, arrived_at: Instant, reply: ReplyHandle) {
-        self.handle_admitted_request(request, ClientReply::on_stream(reply, arrived_at));
+    fn submit_client_request(&self, request: Request, reply: ClientReply) {
+        self.submit(QueuedRequest::Client(request, reply));
     }
 
-    fn reject_client_request(&self, request: &Request, reply: ReplyHandle, error: ErrorResponse) {
-        self.coordinator.outcomes.reject(request, ClientReply::on_stream(reply, Instant::now()), error);
+    fn reject_client_request(&self, request: &Request, reply: ClientReply, error: ErrorResponse) {
+        self.coordinator.outcomes.reject(request, reply, error);
     }
 
     async fn serve_exchange(
@@ -178,16 +167,17 @@ impl StreamService for NodeService {
 }
 
 impl ReadRepeater for NodeService {
-    fn repeat_read(self: Arc<Self>, read: RepeatableRead, length: usize, mut reply: ReplyHandle) {
-        let Ok(mut request) = codec::decode(&read.body) else { return reply.close_for_protocol_error() };
+    fn repeat_read(self: Arc<Self>, read: Bytes, length: usize, mut reply: ReplyHandle) {
+        let Ok(request) = codec::decode(&read) else { return reply.close_for_protocol_error() };
         self.context.tasks.clone().spawn(async move {
-            let reserve =
-                reply.stream.memory.reserve(memory_for(length), memory_wait(&mut request, read.arrived_at));
-            reply.memory = self.context.run_until_cancelled(reserve).await.flatten();
-            if reply.memory.is_some() {
-                self.dispatch_client_request(request, read.arrived_at, reply);
+            let max_wait = memory_deadline(&request, reply.ticket.deadline) - Instant::now();
+            let reserve = reply.stream.memory.reserve(memory_for(length), max_wait);
+            reply.ticket.memory = self.context.run_until_cancelled(reserve).await.flatten();
+            if reply.ticket.memory.is_some() {
+                self.handle_admitted_request(request, ClientReply::Stream(reply));
             } else {
-                self.reject_client_request(&request, reply, self.listeners.admission.reject_for_memory());
+                let error = self.listeners.gate.reject_for_memory();
+                self.reject_client_request(&request, ClientReply::Stream(reply), error);
             }
         });
     }
@@ -210,31 +200,50 @@ impl NodeService {
         infos
     }
 
-    /// Handles a client request, after any wait for the disk.
-    fn handle_admitted_request(self: &Arc<Self>, mut request: Request, reply: ClientReply) {
-        let Some(parked) = self.park_client_request(&request) else {
-            return self.handle_unless_expired(request, reply);
-        };
-        self.resume_after_prefetch(parked, reply.began, request.timeout_ms_mut().copied(), |node, waited| {
-            match waited {
-                Ok(()) => node.handle_unless_expired(request, reply),
-                Err(error) => node.coordinator.outcomes.reject(&request, reply, error),
+    /// Serves the requests in the gate's queue until the node stops.
+    pub(crate) async fn serve_queue(self: Arc<Self>) {
+        let gate = &self.listeners.gate;
+        let serve = |request| match request {
+            QueuedRequest::Client(request, reply) => self.handle_admitted_request(request, reply),
+            QueuedRequest::Forwarded { put, epoch_tag, forwarder, reply } => {
+                self.handle_forwarded_put(put, epoch_tag, forwarder, reply);
             }
-        });
+        };
+        self.context.run_until_cancelled(gate.run(serve, |rejection| self.reject(rejection))).await;
+        gate.close().into_iter().for_each(|rejection| self.reject(rejection));
     }
 
-    /// Handles a client request with the rest of its timeout, or rejects the request if no time is left.
-    fn handle_unless_expired(self: &Arc<Self>, mut request: Request, reply: ClientReply) {
-        match self.listeners.admission.deduct_wait(request.timeout_ms_mut(), reply.began.elapsed()) {
-            Ok(()) => self.handle_client_request(request, reply),
-            Err(error) => self.coordinator.outcomes.reject(&request, reply, error),
+    /// Passes a request to the gate, on the node's thread.
+    fn submit(&self, request: QueuedRequest) {
+        match self.listeners.gate.submit(request) {
+            Ok(()) => self.listeners.gate.wake(),
+            Err(rejection) => self.reject(rejection),
         }
+    }
+
+    fn reject(&self, (request, error): Rejection) {
+        match *request {
+            QueuedRequest::Client(request, reply) => self.coordinator.outcomes.reject(&request, reply, error),
+            QueuedRequest::Forwarded { reply, .. } => {
+                peer::respond(reply, &PeerResponse::Coordinated(Err(error)))
+            }
+        }
+    }
+
+    /// Handles a client request, after any wait for the disk.
+    fn handle_admitted_request(self: &Arc<Self>, request: Request, reply: ClientReply) {
+        let parked = self.park_client_request(&request);
+        self.start_after_prefetch(parked, reply.deadline(), |node, started| match started {
+            Ok(()) => node.handle_client_request(request, reply),
+            Err(error) => node.coordinator.outcomes.reject(&request, reply, error),
+        });
     }
 
     /// Handles a client request. Gets, puts and register operations go to the coordinator. Every other
     /// request gets its own task.
     fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
         self.context.foreground_load.client_requests.increment();
+        let deadline = reply.deadline();
         match request {
             Request::Get {
                 bucket,
@@ -247,7 +256,7 @@ impl NodeService {
                 accept_loss,
                 entries,
             } => {
-                self.context.foreground_load.record_requests(1, reply.began);
+                self.context.foreground_load.record_requests(1, deadline.arrived_at);
                 let responder = Responder::Get { reply, include_metadata, entries, max_staleness: None };
                 self.coordinator.get(
                     &ClientGet { bucket, key, options, local, max_staleness, session, accept_loss },
@@ -255,21 +264,26 @@ impl NodeService {
                 );
             }
             Request::Put(request) => {
-                self.context.foreground_load.record_requests(1, reply.began);
+                self.context.foreground_load.record_requests(1, deadline.arrived_at);
                 let responder = Responder::Put { reply, is_delete: request.mutation.is_delete() };
                 self.coordinator.put(request, responder);
             }
             Request::Register(request) => {
-                self.context.foreground_load.record_requests(1, reply.began);
+                self.context.foreground_load.record_requests(1, deadline.arrived_at);
                 self.registers.handle_client_request(request, reply);
             }
-            Request::Poll(_) => {
+            Request::Poll(request) => {
                 let this = self.clone();
                 self.context.tasks.spawn(async move {
+                    let _memory =
+                        match (request.changes.wait_ms > 0).then(|| reply.reserve_for_watch(&request)) {
+                            Some(Err(error)) => return reply.send(Err(error)),
+                            reserved => reserved,
+                        };
                     tokio::select! {
                         biased;
                         () = this.context.stop.cancelled() => {}
-                        response = this.handle_spawned_request(request) => reply.send(response),
+                        response = this.poll_watch(*request) => reply.send(response.map(Response::Poll)),
                         () = reply.release_and_wait_closed() => {}
                     }
                 });
@@ -281,7 +295,7 @@ impl NodeService {
                     tokio::select! {
                         biased;
                         () = this.context.stop.cancelled() => {}
-                        response = this.handle_spawned_request(request) => reply.send(response),
+                        response = this.handle_spawned_request(request, deadline) => reply.send(response),
                         never = reply.send_keepalives(), if is_transfer => match never {},
                     }
                 };
@@ -290,11 +304,15 @@ impl NodeService {
         }
     }
 
-    /// Serves a client request that runs in a task of its own: any request except a get, a put or a register operation.
-    async fn handle_spawned_request(self: &Arc<Self>, request: Request) -> Result<Response, ErrorResponse> {
+    /// Serves a client request that runs in a task of its own: any request except a get, a put, a register operation or a poll.
+    async fn handle_spawned_request(
+        self: &Arc<Self>,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Response, ErrorResponse> {
         match request {
-            Request::Get { .. } | Request::Put(_) | Request::Register(_) => {
-                Err(ErrorResponse::internal("a request for one key was routed to a task"))
+            Request::Get { .. } | Request::Put(_) | Request::Register(_) | Request::Poll(_) => {
+                Err(ErrorResponse::internal("the request was routed to the wrong handler"))
             }
             Request::Members => Ok(Response::Members(self.member_infos())),
             Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
@@ -306,11 +324,12 @@ impl NodeService {
                 Ok(Response::RefusalsReported)
             }
             Request::Ready => self.check_ready().map(|()| Response::Ready),
-            Request::List(request) => self.list(request).await.map(Response::List),
-            Request::ListConflicts(request) => self.list_conflicts(request).await.map(Response::List),
-            Request::Poll(request) => self.poll_watch(*request).await.map(Response::Poll),
+            Request::List(request) => self.list(request, deadline).await.map(Response::List),
+            Request::ListConflicts(request) => {
+                self.list_conflicts(request, deadline).await.map(Response::List)
+            }
             Request::Reserved => Err(ErrorResponse::invalid("this release no longer serves the request")),
-            Request::Compare(request) => self.compare(*request).await.map(Response::Compare),
+            Request::Compare(request) => self.compare(*request, deadline).await.map(Response::Compare),
             Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),
             Request::Status => Ok(self.status(LinkCheck::Probe).await),
             Request::QuickStatus => Ok(self.status(LinkCheck::LastMeasured).await),
@@ -347,6 +366,7 @@ impl NodeService {
                     self.repair.exchange_status.status(owned, partition, |member| view.name(member), n);
                 Ok(Response::AntiEntropy(status))
             }
+            Request::HotKeys { bucket } => self.hot_keys(bucket).await.map(Response::HotKeys),
             Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),
             Request::WatchMembers { after, wait_ms: timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms.into());

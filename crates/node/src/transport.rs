@@ -4,7 +4,6 @@
 //! A node has two endpoints, so that bulk replication never delays a probe. [`gossip`] carries only
 //! datagrams. [`data`] carries all streams, for both peers and clients.
 
-pub(crate) mod admission;
 pub(crate) mod data;
 pub(crate) mod endpoint;
 pub(crate) mod gossip;

@@ -21,6 +21,7 @@ pub mod compat;
 mod consistency;
 mod error;
 pub mod frame;
+pub mod hot_keys;
 pub mod ids;
 mod level;
 pub mod listing;

@@ -6,11 +6,14 @@
 //! - Afterwards, the pool has at least as much free memory as the mean of what the connection and its host hold. One
 //!   connection therefore stops at half of the pool, and many connections of one host stop at two thirds. This rule
 //!   is from Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches" (1998).
+//!
+//! Waiting watches hold their memory for a long time. They have a second pool with the same rules, so that they leave room for
+//! requests and responses.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -70,6 +73,8 @@ struct PoolState {
     hosts: BTreeMap<HostKey, Weak<AtomicUsize>>,
     /// The reservations that wait, in the order of their arrival.
     waiters: VecDeque<Waiter>,
+    /// The pool of the waiting watches, unless they share this one.
+    watches: Option<MemoryPool>,
 }
 
 #[derive(Debug)]
@@ -90,6 +95,8 @@ struct AccountState {
     host: HostKey,
     held: AtomicUsize,
     held_by_host: Arc<AtomicUsize>,
+    /// The connection's account in the pool of the watches, from its first watch on.
+    watches: OnceLock<MemoryAccount>,
 }
 
 /// An amount of memory in an account, which is released on drop.
@@ -105,6 +112,19 @@ impl MemoryPool {
         Self(Arc::new(Mutex::new(PoolState { capacity, ..PoolState::default() })))
     }
 
+    /// Gives the waiting watches a separate pool of `capacity` bytes.
+    #[must_use]
+    pub fn with_watch_capacity(self, capacity: usize) -> Self {
+        self.0.lock().watches = Some(Self::new(capacity));
+        self
+    }
+
+    /// Returns the pool of the waiting watches.
+    #[must_use]
+    pub fn watches(&self) -> Self {
+        self.0.lock().watches.as_ref().unwrap_or(self).clone()
+    }
+
     /// Opens the account of a connection from `host` that uses the named protocol.
     pub fn open_account(&self, protocol: &'static str, host: ClientIp) -> MemoryAccount {
         let host = (protocol, host);
@@ -112,7 +132,13 @@ impl MemoryPool {
         pool.accounts += 1;
         let held_by_host = pool.hosts.get(&host).and_then(Weak::upgrade).unwrap_or_default();
         pool.hosts.insert(host, Arc::downgrade(&held_by_host));
-        MemoryAccount(Arc::new(AccountState { pool: self.clone(), host, held: 0.into(), held_by_host }))
+        MemoryAccount(Arc::new(AccountState {
+            pool: self.clone(),
+            host,
+            held: 0.into(),
+            held_by_host,
+            watches: OnceLock::new(),
+        }))
     }
 
     /// Returns the size of the pool in bytes.
@@ -187,6 +213,12 @@ impl MemoryAccount {
     pub fn try_reserve(&self, bytes: usize) -> Option<MemoryCharge> {
         let mut charge = self.charge(0);
         charge.set_if(bytes, |pool, account| pool.allows(account, 0, bytes)).then_some(charge)
+    }
+
+    /// Reserves `bytes` in the [pool of the waiting watches](MemoryPool::watches), or returns `None` if they do not fit.
+    pub fn try_reserve_for_watch(&self, bytes: usize) -> Option<MemoryCharge> {
+        let AccountState { pool, host: (protocol, host), watches, .. } = &*self.0;
+        watches.get_or_init(|| pool.watches().open_account(protocol, *host)).try_reserve(bytes)
     }
 
     /// Reserves `bytes`, or returns `None` after `max_wait`. A reservation that does not fit delays no other one.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::session::WireSessionToken;
+use crate::stall::WriteScope;
 use crate::typed::{Expiry, TypedOp};
 use crate::wire::RequestOptions;
 
@@ -42,6 +43,14 @@ pub enum Mutation {
 }
 
 impl Mutation {
+    /// Returns the versions that the mutation can replace.
+    pub const fn write_scope(&self) -> WriteScope {
+        match self {
+            Self::Put { value, context, .. } => WriteScope::of_put(value.as_ref(), context.as_ref()),
+            Self::Apply(_) => WriteScope::Any,
+        }
+    }
+
     /// Returns true if the mutation does nothing but delete the key.
     pub fn is_delete(&self) -> bool {
         match self {

@@ -4,15 +4,18 @@
 //! The client of such a write may have timed out and written again through another server. The **stall rule** covers
 //! every write that can replace versions which its client has not seen; [`WriteScope`] decides which writes those are. A
 //! server cannot see how long a request has been in a socket, so it rejects all such writes until it has drained its sockets.
+//!
+//! The rule also covers a single connection that an overloaded server has [left unread](UNREAD_MAX).
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_consensus::register::Expectation;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::wire::ErrorResponse;
 
@@ -20,6 +23,9 @@ use crate::wire::ErrorResponse;
 const TICK: Duration = Duration::from_millis(250);
 /// The server has stalled if a tick is late by more than this.
 const DELAY_MAX: Duration = Duration::from_secs(1);
+/// The writes that have waited in a connection fall under the stall rule if the server has not read that connection for longer
+/// than this.
+pub const UNREAD_MAX: Duration = DELAY_MAX;
 /// The sockets count as drained once this time has passed since a stall, and the server's thread has been idle.
 const DRAIN_MIN: Duration = Duration::from_secs(1);
 /// A server whose thread is never idle accepts writes again this long after a stall.
@@ -47,12 +53,13 @@ impl WriteScope {
     }
 }
 
-/// Watches the threads that handle a server's requests. A stall of any thread counts as a stall of the server.
+/// Watches the threads through which some of a server's requests pass. A stall of any of these threads counts as a stall.
 pub struct StallDetector {
     uptime: Box<dyn Fn() -> Duration + Send + Sync>,
     threads: Mutex<Vec<StallState>>,
     rejected_writes: AtomicU64,
-    standing_delay_us: AtomicU64,
+    /// The detector of the threads that serve these requests afterwards.
+    next: Option<Arc<Self>>,
 }
 
 /// All times are uptimes.
@@ -63,7 +70,6 @@ struct StallState {
     draining_since: Option<Duration>,
     /// The time at which the sockets were last drained.
     drained_at: Duration,
-    standing_delay: Duration,
 }
 
 impl StallDetector {
@@ -74,8 +80,15 @@ impl StallDetector {
             uptime: Box::new(uptime),
             threads: Mutex::default(),
             rejected_writes: AtomicU64::new(0),
-            standing_delay_us: AtomicU64::new(0),
+            next: None,
         }
+    }
+
+    /// Creates a detector for threads that pass requests on to the threads of `next`. A stall of the former does not affect the
+    /// other requests of `next`, which still counts all rejected writes.
+    pub fn in_front_of(next: Arc<Self>) -> Self {
+        let clock = next.clone();
+        Self { next: Some(next), ..Self::new(move || (clock.uptime)()) }
     }
 
     /// Records that the calling thread is running. Each thread calls this method once, and the call never returns.
@@ -83,7 +96,6 @@ impl StallDetector {
     pub async fn run(&self, idle_time: impl Fn() -> Duration) {
         let thread = WatchedThread::new(self);
         let mut was_idle = true;
-        let mut last_delay = Duration::ZERO;
         loop {
             let stall = self.threads.lock()[thread.index].tick((self.uptime)(), was_idle);
             if let Some(stall) = stall {
@@ -93,18 +105,9 @@ impl StallDetector {
                 );
             }
             let idle = idle_time();
-            let due = Instant::now() + TICK;
-            sleep_until(due).await;
-            let delay = due.elapsed();
-            thread.set_standing_delay(delay.min(std::mem::replace(&mut last_delay, delay)));
+            sleep(TICK).await;
             was_idle = idle.is_zero() || idle_time() > idle;
         }
-    }
-
-    /// Returns how long a task has lately waited for the busiest thread: the shorter delay of the last two ticks. A single pause
-    /// therefore does not count.
-    pub fn standing_delay(&self) -> Duration {
-        Duration::from_micros(self.standing_delay_us.load(Relaxed))
     }
 
     /// Returns true if the server was stalled, or was draining its sockets, at any time in the last `period`.
@@ -112,6 +115,7 @@ impl StallDetector {
         let threads = self.threads.lock();
         let now = (self.uptime)();
         threads.iter().any(|thread| thread.may_have_waited(now, period))
+            || self.next.as_ref().is_some_and(|next| next.has_stalled_within(period))
     }
 
     /// Applies the stall rule to a write that the server received at `received_at`.
@@ -122,14 +126,33 @@ impl StallDetector {
         if scope == WriteScope::Seen || !self.has_stalled_within(received_at.elapsed()) {
             return Ok(());
         }
-        self.rejected_writes.fetch_add(1, Relaxed);
+        self.count_rejection();
         Err(ErrorResponse::unavailable(
             "the server has just resumed after a stall, and rejects a write that could replace a newer one",
         )
         .with_hint("retry in a second, or connect to another node"))
     }
 
-    /// Returns the number of writes that [`check`](Self::check) has rejected.
+    /// Applies the stall rule to a write from a connection that the server has [left unread](UNREAD_MAX).
+    ///
+    /// # Errors
+    /// Fails with the code `overloaded` if the write could replace a newer write.
+    pub fn check_unread(&self, scope: WriteScope) -> Result<(), ErrorResponse> {
+        if scope == WriteScope::Seen {
+            return Ok(());
+        }
+        self.count_rejection();
+        Err(ErrorResponse::overloaded(
+            "the server could not read this connection for over a second, and rejects a write that could replace a newer one",
+        )
+        .with_hint("retry in a second, or send fewer requests at a time"))
+    }
+
+    fn count_rejection(&self) {
+        self.next.as_deref().unwrap_or(self).rejected_writes.fetch_add(1, Relaxed);
+    }
+
+    /// Returns the number of writes that the stall rule has rejected.
     pub fn rejected_writes(&self) -> u64 {
         self.rejected_writes.load(Relaxed)
     }
@@ -146,13 +169,6 @@ impl<'a> WatchedThread<'a> {
         let mut threads = detector.threads.lock();
         threads.push(StallState::default());
         Self { detector, index: threads.len() - 1 }
-    }
-
-    fn set_standing_delay(&self, delay: Duration) {
-        let mut threads = self.detector.threads.lock();
-        threads[self.index].standing_delay = delay;
-        let longest = threads.iter().map(|thread| thread.standing_delay).fold(delay, Duration::max);
-        self.detector.standing_delay_us.store(longest.as_micros().try_into().unwrap_or(u64::MAX), Relaxed);
     }
 }
 
@@ -200,6 +216,8 @@ impl StallState {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep_until;
+
     use super::*;
 
     const fn seconds(count: u64) -> Duration {
@@ -222,6 +240,22 @@ mod tests {
             () = detector.run(|| start.elapsed()) => unreachable!(),
             () = detector.run(|| seconds(1)) => unreachable!(),
             () = checks => {}
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stall_affects_only_the_requests_that_pass_through_the_stalled_thread() {
+        for is_front_stalled in [true, false] {
+            let start = Instant::now();
+            let back = Arc::new(StallDetector::new(move || start.elapsed()));
+            let front = StallDetector::in_front_of(back.clone());
+            let mut stalled = Box::pin(if is_front_stalled { &front } else { &back }.run(|| Duration::ZERO));
+            tokio::time::timeout(Duration::ZERO, stalled.as_mut()).await.unwrap_err();
+            tokio::time::advance(seconds(2)).await;
+            let accepts =
+                [&front, &back].map(|detector| detector.check(WriteScope::Any, Instant::now()).is_ok());
+            assert_eq!(accepts, [false, is_front_stalled]);
+            assert_eq!(back.rejected_writes(), 2 - u64::from(is_front_stalled));
         }
     }
 

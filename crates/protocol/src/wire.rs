@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use chinwag_membership::{MemberState, N_MAX};
+use chinwag_topology::Capability;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -19,6 +20,7 @@ use crate::auth::{AccessRequest, AccessResponse};
 use crate::bulk::{BulkRequest, BulkResponse};
 pub use crate::consistency::{Consistency, ConsistencyError};
 pub use crate::error::{ErrorCode, ErrorResponse};
+use crate::hot_keys::HotKeyReport;
 use crate::listing::{
     ChangesResponse, CompareRequest, CompareResponse, ListRequest, ListResponse, PollRequest, PollResponse,
 };
@@ -27,6 +29,7 @@ pub use crate::put::{Mutation, PutRequest};
 use crate::register::{OperationId, RegisterOperation, RegisterRequest, RegisterResponse};
 use crate::session::WireSessionToken;
 use crate::staleness::{MaxStaleness, Staleness};
+use crate::stall::WriteScope;
 use crate::typed::{Ttl, TypedResult, TypedValue};
 
 /// The highest allowed value size limit, in bytes. It also limits the total size of a key's siblings at the
@@ -181,6 +184,11 @@ pub enum Request {
     Poll(Box<PollRequest>),
     /// Returns one page of the keys that a watch must read from its new replicas.
     Compare(Box<CompareRequest>),
+    /// Returns the keys that have lately cost the cluster the most.
+    HotKeys {
+        /// The bucket whose keys are returned. `None` means all buckets.
+        bucket: Option<String>,
+    },
 }
 
 impl Request {
@@ -208,15 +216,39 @@ impl Request {
     }
 
     /// Returns the timeout in milliseconds of a read, a write or a listing, and `None` for other requests.
-    pub fn timeout_ms_mut(&mut self) -> Option<&mut u32> {
+    pub fn timeout_ms(&self) -> Option<u32> {
         match self {
-            Self::Get { options, .. } | Self::Put(PutRequest { options, .. }) => {
-                Some(&mut options.timeout_ms)
-            }
-            Self::Register(request) => Some(&mut request.timeout_ms),
-            Self::List(request) | Self::ListConflicts(request) => Some(&mut request.coverage.timeout_ms),
-            Self::Compare(request) => Some(&mut request.page.coverage.timeout_ms),
+            Self::Get { options, .. } | Self::Put(PutRequest { options, .. }) => Some(options.timeout_ms),
+            Self::Register(request) => Some(request.timeout_ms),
+            Self::List(request) | Self::ListConflicts(request) => Some(request.coverage.timeout_ms),
+            Self::Compare(request) => Some(request.page.coverage.timeout_ms),
             _ => None,
+        }
+    }
+
+    /// Returns the capability that a node needs in order to decode the request, unless every supported release can.
+    pub const fn capability(&self) -> Option<Capability> {
+        if matches!(self, Self::HotKeys { .. }) { Some(Capability::HotKeys) } else { None }
+    }
+
+    /// Returns the key of a get, a put or a register operation.
+    pub const fn key(&self) -> Option<&Bytes> {
+        match self {
+            Self::Get { key, .. }
+            | Self::Put(PutRequest { key, .. })
+            | Self::Register(RegisterRequest { key, .. }) => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Returns the versions that the request can replace. A read replaces none.
+    pub fn write_scope(&self) -> WriteScope {
+        match self {
+            Self::Put(put) => put.mutation.write_scope(),
+            Self::Register(RegisterRequest {
+                operation: RegisterOperation::RegisterUpdate(update), ..
+            }) => WriteScope::of_register_change(update.expect.as_ref()),
+            _ => WriteScope::Seen,
         }
     }
 }
@@ -287,6 +319,8 @@ pub enum Response {
     Poll(PollResponse),
     /// The response to `Compare`.
     Compare(CompareResponse),
+    /// The response to `HotKeys`.
+    HotKeys(HotKeyReport),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

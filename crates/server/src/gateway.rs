@@ -86,11 +86,11 @@ impl NodeGateway {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let register_client = Client::new(&[address], &mint_client_identity(secret, tls)?)?;
-        let handler = if threads.0.is_empty() { node.in_process() } else { node.request_queue() };
+        let handler = if threads.threads.is_empty() { node.in_process() } else { node.request_queue() };
         let gateway = listener.serve(GatewaySettings {
             is_embedded: true,
-            stall_detector: Some(node.stall_detector()),
-            runtimes: threads.0.iter().map(|thread| thread.runtime.clone()).collect(),
+            stall_detector: Some(threads.stalls.clone()),
+            runtimes: threads.threads.iter().map(|thread| thread.runtime.clone()).collect(),
             memory: node.request_memory(),
             register_client: register_client.clone(),
             ..options.into_settings(Client::in_process(handler), node.authorizer())

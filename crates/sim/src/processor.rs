@@ -106,10 +106,6 @@ impl SimulatedProcessor for Processor {
             }
         })
     }
-
-    fn backlog(&self, further_requests: u32) -> Duration {
-        self.busy.lock().end - Instant::now() + *self.speed.service_time.lock() * further_requests
-    }
 }
 
 #[cfg(test)]

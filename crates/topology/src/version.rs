@@ -18,6 +18,8 @@ pub enum Capability {
     SmallExchanges,
     /// An exchange omits the values that their receiver has seen.
     OmittedValues,
+    /// A node reports the keys that have lately cost the most.
+    HotKeys,
 }
 
 impl Capability {
@@ -27,7 +29,8 @@ impl Capability {
             Self::HighWaterTimestamps
             | Self::DependencyReads
             | Self::SmallExchanges
-            | Self::OmittedValues => ClusterVersion::V0_5,
+            | Self::OmittedValues
+            | Self::HotKeys => ClusterVersion::V0_5,
         }
     }
 }

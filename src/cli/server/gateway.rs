@@ -14,7 +14,7 @@ use crate::cli::signals::{ServerAction, ServerSignals};
 use crate::cli::{open_files, output, unoptimized};
 
 /// The highest default of `--connections-max`. A container may have a practically unlimited number of files.
-const DEFAULT_CONNECTIONS_MAX: usize = 20_000;
+const DEFAULT_CONNECTIONS_MAX: usize = 24_000;
 
 /// Run a standalone gateway for HTTP and Redis clients
 ///
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn connection_limit_follows_the_open_file_limit() {
         assert_eq!(connection_limit_within(4096, None), Ok(2048));
-        assert_eq!(connection_limit_within(usize::MAX, None), Ok(20_000));
+        assert_eq!(connection_limit_within(usize::MAX, None), Ok(24_000));
         assert_eq!(connection_limit_within(65_536, Some(32_768)), Ok(32_768));
         connection_limit_within(1024, Some(513)).unwrap_err();
     }

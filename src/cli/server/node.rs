@@ -281,7 +281,7 @@ impl NodeCommand {
         let address = listen_address(&startup_config, &node);
         let serve = |listener| {
             let count = settings.gateway_threads.map(usize::from);
-            let threads = GatewayThreads::start(count, &node.stall_detector(), allocator::release_memory)
+            let threads = GatewayThreads::start(count, node.stall_detector(), allocator::release_memory)
                 .map_err(NodeCommandError::Thread)?;
             let tls = startup_config.tls.as_ref();
             NodeGateway::start(listener, &node, address, &secret_file.secret, tls, gateway_options, threads)

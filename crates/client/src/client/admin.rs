@@ -7,6 +7,7 @@ use bytes::Bytes;
 use chinwag_protocol::admin::{
     BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, ReplicationChange, RingChange,
 };
+use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::wire::{AntiEntropyStatus, DumpPage, RepairReport, RepairScope, Request, Response};
 
 use super::{Client, RequestError, unexpected_response};
@@ -63,6 +64,19 @@ impl AdminClient<'_> {
     /// The errors of [`status`](Self::status).
     pub async fn probed_status(self) -> Result<ClusterStatus, RequestError> {
         self.request_status(Request::Status, self.client.timeout).await
+    }
+
+    /// Returns the keys of `bucket`, or of all buckets, that have lately cost the cluster the most. The credential must be allowed
+    /// to read all keys of those buckets.
+    ///
+    /// # Errors
+    /// [`RequestError`] if the bucket does not exist, if the contact node runs release 0.4, or if no node responds within the
+    /// client's timeout (5 s by default). Nothing was changed.
+    pub async fn hot_keys(self, bucket: Option<String>) -> Result<HotKeyReport, RequestError> {
+        match self.client.send(Request::HotKeys { bucket }, self.client.timeout).await? {
+            Response::HotKeys(report) => Ok(report),
+            other => Err(unexpected_response(other)),
+        }
     }
 
     /// Returns the state, the round-trip time and the loss of the links between all members. Up to five members probe their

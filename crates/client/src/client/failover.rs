@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::CallError;
+use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
 use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response};
 use futures_util::future::BoxFuture;
@@ -36,15 +37,17 @@ impl Client {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, RequestError>> {
-        Box::pin(async move {
-            self.authorize(&request)?;
-            match &self.transport {
-                Transport::Quic(connections) => {
-                    self.send_over_quic(connections, replicas, &request, timeout).await
-                }
-                Transport::InProcess(node) => send_in_process(node, request).await,
-            }
-        })
+        // An in-process request gets a much smaller future, which matters to a gateway with many waiting watches.
+        match &self.transport {
+            Transport::Quic(connections) => Box::pin(async move {
+                self.authorize(&request)?;
+                self.send_over_quic(connections, replicas, &request, timeout).await
+            }),
+            Transport::InProcess(node) => Box::pin(async move {
+                self.authorize(&request)?;
+                send_in_process(node, request).await
+            }),
+        }
     }
 
     async fn send_over_quic(
@@ -82,6 +85,7 @@ impl Client {
                 }
             };
             let &NodeConnection { address, ref connection, ref caller, ref transfers, .. } = &*node;
+            check_supported(request, address, connection)?;
             let result = if request.is_transfer() {
                 Ok(transfers.request(request).await)
             } else if matches!(request, Request::Get { .. } | Request::Put(_)) {
@@ -148,6 +152,23 @@ impl Client {
                 _ => {}
             }
         }
+    }
+}
+
+/// Fails if the node at `address` could not decode `request`, and would close the connection.
+fn check_supported(
+    request: &Request,
+    address: SocketAddr,
+    connection: &quinn::Connection,
+) -> Result<(), ErrorResponse> {
+    match request.capability().map(|capability| capability.since()) {
+        Some(needed) if protocol_level(connection) < Some(needed.protocol_level()) => {
+            Err(ErrorResponse::invalid(format!(
+                "the request needs release {needed}, but the node at {address} runs an older one"
+            ))
+            .with_hint("upgrade that node, or connect to another one"))
+        }
+        Some(_) | None => Ok(()),
     }
 }
 

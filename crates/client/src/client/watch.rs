@@ -153,8 +153,18 @@ impl Watch {
     async fn fetch_changes(&self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
         let scope = Some(self.check_scope()?);
         // The change logs are followed during a comparison too. Otherwise a long one would leave the cursor too far behind.
-        let PollResponse { changes, minimums, is_reset, is_complete, epoch } =
-            self.read_logs(timeout).await?;
+        let polled = self.read_logs(timeout).await?;
+        // The state of the reads is boxed, so that a waiting watch does not hold it.
+        Box::pin(self.read_changes(scope, polled)).await
+    }
+
+    /// Reads the keys that `polled` reports.
+    async fn read_changes(
+        &self,
+        scope: Option<u64>,
+        polled: PollResponse,
+    ) -> Result<ChangeBatch, RequestError> {
+        let PollResponse { changes, minimums, is_reset, is_complete, epoch } = polled;
         let ChangesResponse { change_logs, has_registers } = changes;
         let mut cursor = if is_reset {
             ChangeCursor { scope, epoch, ..ChangeCursor::default() }
@@ -207,7 +217,8 @@ impl Watch {
 
     async fn read_logs(&self, timeout: Duration) -> Result<PollResponse, RequestError> {
         let Self { client, keys, cursor } = self;
-        let wait_ms = if cursor.is_caught_up { to_timeout_ms(timeout.min(REQUEST_WAIT_MAX)) } else { 0 };
+        let waits = cursor.is_caught_up && !timeout.is_zero();
+        let wait_ms = if waits { to_timeout_ms(timeout.min(REQUEST_WAIT_MAX)) } else { 0 };
         let changes = ChangesRequest {
             coverage: client.coverage(),
             keys: keys.clone(),

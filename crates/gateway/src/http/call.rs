@@ -23,11 +23,12 @@ use hyper::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use percent_encoding::{percent_decode, percent_decode_str};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::memory::reserve;
 use super::parameters::{Parameter, ParameterLocation};
 use super::problem::{Code, Problem};
+use crate::shared::backlog::InputAge;
 use crate::shared::limits::{BODY_BYTES_MAX, TRANSFER_TIMEOUT};
 use crate::shared::state::GatewayState;
 
@@ -72,7 +73,7 @@ pub(crate) struct RequestSource {
     pub(crate) host: ClientIp,
     pub(crate) memory: MemoryAccount,
     /// The time since which the request may have been waiting in the gateway.
-    pub(crate) waiting_since: Instant,
+    pub(crate) age: InputAge,
 }
 
 /// An authorized request.
@@ -81,7 +82,7 @@ pub(crate) struct ApiCall {
     pub(crate) gateway: Arc<GatewayState>,
     pub(crate) principal: Principal,
     /// The time since which the request may have been waiting in the gateway.
-    waiting_since: Instant,
+    age: InputAge,
     head: Arc<Parts>,
     /// Empty unless the route takes a body.
     pub(crate) body: Bytes,
@@ -93,7 +94,7 @@ impl ApiCall {
     /// afterwards. A denial is logged under the name `action`.
     pub(crate) fn admit(
         gateway: Arc<GatewayState>,
-        RequestSource { host: ClientIp(remote), memory, waiting_since }: RequestSource,
+        RequestSource { host: ClientIp(remote), memory, age }: RequestSource,
         head: Parts,
         action: &str,
         access: Access,
@@ -104,7 +105,7 @@ impl ApiCall {
         } else {
             Self::authenticate(&gateway, remote, &head)?
         };
-        let call = Self { gateway, principal, waiting_since, head: head.into(), body: Bytes::new(), memory };
+        let call = Self { gateway, principal, age, head: head.into(), body: Bytes::new(), memory };
         let bucket =
             if access == Access::BucketAdmin { call.path_segment(NAME_SEGMENT) } else { call.bucket() };
         if let Some(permission) = access.permission(&bucket) {
@@ -121,16 +122,18 @@ impl ApiCall {
 
     /// Fails if this write may have waited during a stall, and could replace a newer write.
     pub(crate) fn reject_late_write(&self, scope: WriteScope) -> Result<(), Problem> {
-        self.gateway
-            .stalls
-            .check(scope, self.waiting_since)
-            .map_err(|error| Problem::from_write_error(error.into()))
+        self.age.check(&self.gateway.stalls, scope).map_err(|error| Problem::from_write_error(error.into()))
     }
 
     /// Returns the kind of `bucket`, which is fetched through `client` unless it is cached.
     pub(crate) async fn bucket_kind(&self, bucket: &str, client: &Client) -> Result<BucketKind, Problem> {
         let kind = self.gateway.bucket_kind(bucket, client).await.map_err(Problem::from_read_error)?;
         kind.ok_or_else(|| Problem::new(Code::NoBucket, format!("bucket {bucket:?} does not exist")))
+    }
+
+    /// Returns the length of the URL's query, in bytes.
+    pub(crate) fn query_length(&self) -> usize {
+        self.head.uri.query().map_or(0, str::len)
     }
 
     fn authenticate(gateway: &GatewayState, remote: IpAddr, head: &Parts) -> Result<Principal, Problem> {

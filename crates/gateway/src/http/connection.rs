@@ -120,11 +120,7 @@ impl PendingResponse {
                     let HttpConnection { gateway, client_ip, memory, backlog, .. } = &*self.connection;
                     routes::dispatch(
                         gateway,
-                        RequestSource {
-                            host: *client_ip,
-                            memory: memory.clone(),
-                            waiting_since: backlog.began_at(),
-                        },
+                        RequestSource { host: *client_ip, memory: memory.clone(), age: backlog.age() },
                         request.map(Body::new),
                     )
                 }
@@ -133,6 +129,9 @@ impl PendingResponse {
         async move {
             let response = handler_future.await.unwrap_or_else(Problem::into_response);
             let latency = *self.ready_at.insert(Instant::now()) - started_at;
+            if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+                self.connection.backlog.record_failure();
+            }
             let response = self.connection.finish(response, version, is_head);
             self.connection.gateway.metrics.record_response(route, latency, response.status());
             Ok(response)

@@ -4,6 +4,11 @@ use chinwag_protocol::memory::{MemoryAccount, MemoryCharge, WAIT_MAX};
 
 use super::problem::{Code, Problem};
 
+/// The memory of a waiting watch in the gateway and in its node, as `benches/scale/run.py BINARY many_watches` measures it.
+const WAITING_WATCH_BYTES: usize = 11 << 10;
+/// The number of copies of its key and its cursor that a waiting watch holds.
+const QUERY_COPIES: usize = 4;
+
 /// Returns the result of `read` with its memory. A result that does not fit is dropped, and is read again once there is
 /// memory for it.
 pub(crate) async fn read_within_memory<F: Future>(
@@ -29,6 +34,18 @@ pub(crate) async fn reserve(account: &MemoryAccount, bytes: usize) -> Result<Mem
         Some(memory) => Ok(memory),
         None => Box::pin(account.reserve(bytes, WAIT_MAX)).await.ok_or_else(no_memory),
     }
+}
+
+/// Charges a waiting watch, whose URL has a query of `query_length` bytes, to its connection.
+pub(crate) fn reserve_for_watch(
+    account: &MemoryAccount,
+    query_length: usize,
+) -> Result<MemoryCharge, Problem> {
+    account.try_reserve_for_watch(WAITING_WATCH_BYTES + QUERY_COPIES * query_length).ok_or_else(|| {
+        Problem::new(Code::TooMuch, "this host has reached its memory limit for waiting watches").with_hint(
+            "watch a prefix instead of many keys, connect to another node, or raise the node's --memory",
+        )
+    })
 }
 
 fn no_memory() -> Problem {

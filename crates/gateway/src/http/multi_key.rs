@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::call::{ApiCall, HandlerResult};
 use super::idempotency::IdempotencyKey;
 use super::keys::{DurationParameter, SESSION, client_for, max_staleness};
-use super::memory::read_within_memory;
+use super::memory::{read_within_memory, reserve_for_watch};
 use super::problem::{Code, Problem};
 use super::response::{JsonArray, json};
 use crate::documents::{ChangesDocument, JsonBytes, KeyDocument, WriteDocument};
@@ -232,6 +232,8 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
 }
 
 async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<ChangesDocument, Problem> {
+    let _memory =
+        (!wait.is_zero()).then(|| reserve_for_watch(&call.memory, call.query_length())).transpose()?;
     let changes = tokio::select! {
         biased;
         denial = call.principal.invalidated() => return Err(denial.into()),

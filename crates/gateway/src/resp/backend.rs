@@ -21,6 +21,7 @@ use super::error::{CommandError, CommandResult, ErrorPrefix};
 use super::login::Login;
 use super::operation::KeyOperation;
 use super::state::RespState;
+use crate::shared::backlog::InputAge;
 use crate::shared::limits::COMMAND_TIMEOUT;
 use crate::shared::state::GatewayState;
 
@@ -61,8 +62,7 @@ pub(super) struct Backend {
     pub(super) database: Arc<Database>,
     /// The name of the command, in lower case.
     pub(super) command: &'static str,
-    /// The time since which the command may have been waiting in the gateway.
-    pub(super) waiting_since: Instant,
+    pub(super) age: InputAge,
     pub(super) deadline: Instant,
 }
 
@@ -99,7 +99,7 @@ impl Backend {
         operations: Vec<KeyOperation>,
     ) -> CommandResult<Vec<OperationResult>> {
         if !operations.iter().all(KeyOperation::is_read) {
-            self.gateway.stalls.check(WriteScope::Any, self.waiting_since).map_err(RequestError::from)?;
+            self.reject_late_write()?;
         }
         let results = match self.database.kind {
             // The future is large, and would otherwise be part of every command's future.
@@ -114,6 +114,11 @@ impl Backend {
             }
         }
         Ok(results)
+    }
+
+    /// Applies the stall rule.
+    fn reject_late_write(&self) -> Result<(), RequestError> {
+        Ok(self.age.check(&self.gateway.stalls, WriteScope::Any)?)
     }
 
     async fn apply_to_typed(
@@ -165,6 +170,9 @@ impl Backend {
                 if last_write.is_some() { MaxStaleness::Off } else { MaxStaleness::default() };
             let read = send!(self, |sender| sender.get(key.clone()).max_staleness(max_staleness));
             let mut found = read.flatten().map_err(CommandError::from_read_error)?;
+            if last_write.is_some() {
+                self.reject_late_write()?;
+            }
             self.draft(found.siblings.pop().map(|sibling| sibling.value), found.ttl)
         };
         let results = operations.iter().map(|operation| draft.apply(operation)).collect();

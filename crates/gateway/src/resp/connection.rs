@@ -8,6 +8,7 @@ use chinwag_client::admin::BucketKind;
 use futures_util::future::BoxFuture;
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
+use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use super::backend::Backend;
@@ -107,6 +108,8 @@ impl RespConnection {
                 // An unknown client must not occupy memory with unread replies.
                 self.transport.flush().await;
             }
+            // One read can return thousands of commands.
+            consume_budget().await;
         }
         self.transport.close().await;
     }
@@ -305,7 +308,7 @@ impl RespConnection {
             login,
             database,
             command: self.command,
-            waiting_since: self.transport.backlog().began_at(),
+            age: self.transport.backlog().age(),
             deadline: self.transport.deadline(),
         })
     }

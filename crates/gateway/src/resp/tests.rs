@@ -175,6 +175,16 @@ async fn write_that_waited_during_a_stall_is_rejected_at_the_end_of_a_long_pipel
 }
 
 #[tokio::test(start_paused = true)]
+async fn write_that_was_left_unread_behind_failing_commands_is_rejected() {
+    let mut connection = TestConnection::open(false);
+    connection.send(&"GET never;".repeat(PIPELINE_MAX)).await;
+    sleep(LATENCY).await;
+    connection.send("SET a old; EXISTS a;").await;
+    connection.expect("", &("-TRYAGAIN ".repeat(PIPELINE_MAX + 1) + ":1")).await;
+    connection.expect("SET a new;", "+OK").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn outage_gets_replies_by_the_deadline_and_no_write_is_repeated() {
     let mut connection = TestConnection::open(false);
     let elapsed =

@@ -220,7 +220,12 @@ impl RespTransport {
     fn encode(&mut self, reply: &Reply) {
         match reply {
             Reply::Sequence(replies) => return replies.iter().for_each(|reply| self.encode(reply)),
-            Reply::Error(error) => self.gateway.metrics.resp_errors.increment(error.prefix.name()),
+            Reply::Error(error) => {
+                self.gateway.metrics.resp_errors.increment(error.prefix.name());
+                if error.is_outage() {
+                    self.backlog().record_failure();
+                }
+            }
             _ => {}
         }
         if !self.output.is_broken {

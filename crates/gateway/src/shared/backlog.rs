@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use chinwag_protocol::stall::{StallDetector, UNREAD_MAX, WriteScope};
+use chinwag_protocol::wire::ErrorResponse;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::task::coop::has_budget_remaining;
@@ -13,8 +15,22 @@ use tokio::time::Instant;
 
 /// The input that a connection has received since its socket was last empty.
 #[derive(Clone)]
-pub(crate) struct Backlog {
-    began_at: Arc<Mutex<Instant>>,
+pub(crate) struct Backlog(Arc<Mutex<BacklogState>>);
+
+struct BacklogState {
+    age: InputAge,
+    read_at: Instant,
+    /// Whether the cluster has failed to serve a request of the connection since the last read.
+    has_failure: bool,
+}
+
+/// What is known about the age of a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct InputAge {
+    /// The time at which the first byte of the backlog was read.
+    began_at: Instant,
+    /// Whether the backlog has been left unread behind a request that failed. A client that receives successes does not give up.
+    was_unread: bool,
 }
 
 /// A reader that keeps a [`Backlog`] up to date.
@@ -24,16 +40,43 @@ pub(crate) struct BacklogReader<R> {
     is_empty: bool,
 }
 
+impl InputAge {
+    /// Returns the age of a request that has just arrived.
+    pub(crate) fn zero() -> Self {
+        Self { began_at: Instant::now(), was_unread: false }
+    }
+
+    /// Applies the stall rule to a write of this age.
+    pub(crate) fn check(self, stalls: &StallDetector, scope: WriteScope) -> Result<(), ErrorResponse> {
+        if self.was_unread { stalls.check_unread(scope) } else { stalls.check(scope, self.began_at) }
+    }
+}
+
 impl Backlog {
-    /// Returns the time at which the first byte of the backlog was read.
-    pub(crate) fn began_at(&self) -> Instant {
-        *self.began_at.lock()
+    pub(crate) fn age(&self) -> InputAge {
+        self.0.lock().age
+    }
+
+    /// Records that a request has failed because of an overload or an outage.
+    pub(crate) fn record_failure(&self) {
+        self.0.lock().has_failure = true;
+    }
+
+    fn record_read(&self, was_empty: bool) {
+        let state = &mut *self.0.lock();
+        let now = Instant::now();
+        let pause = now - std::mem::replace(&mut state.read_at, now);
+        state.age.was_unread |= std::mem::take(&mut state.has_failure) && pause > UNREAD_MAX;
+        if was_empty {
+            state.age = InputAge { began_at: now, was_unread: false };
+        }
     }
 }
 
 impl<R> BacklogReader<R> {
     pub(crate) fn new(reader: R) -> Self {
-        Self { reader, backlog: Backlog { began_at: Arc::new(Instant::now().into()) }, is_empty: true }
+        let state = BacklogState { age: InputAge::zero(), read_at: Instant::now(), has_failure: false };
+        Self { reader, backlog: Backlog(Arc::new(state.into())), is_empty: true }
     }
 
     pub(crate) const fn backlog(&self) -> &Backlog {
@@ -51,8 +94,9 @@ impl<R: AsyncRead + Unpin> AsyncRead for BacklogReader<R> {
         if poll.is_pending() {
             // A read is also pending if the task must yield to other tasks.
             self.is_empty |= has_budget_remaining();
-        } else if std::mem::take(&mut self.is_empty) {
-            *self.backlog.began_at.lock() = Instant::now();
+        } else {
+            let was_empty = std::mem::take(&mut self.is_empty);
+            self.backlog.record_read(was_empty);
         }
         poll
     }

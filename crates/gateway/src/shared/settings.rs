@@ -65,7 +65,7 @@ impl GatewaySettings {
             is_embedded: false,
             stall_detector: None,
             runtimes: Vec::new(),
-            memory: MemoryPool::new(BODIES_BYTES_MAX),
+            memory: MemoryPool::new(BODIES_BYTES_MAX).with_watch_capacity(3 * BODIES_BYTES_MAX),
             resident_bytes: || None,
             authorizer,
         }

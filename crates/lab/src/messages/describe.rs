@@ -143,6 +143,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::StorageUsage
         | PeerRequest::Staleness
         | PeerRequest::RespReport
+        | PeerRequest::HotKeys(_)
         | PeerRequest::Links
         | PeerRequest::LastMeasuredLinks
         | PeerRequest::Origin { .. }
@@ -211,6 +212,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         | PeerResponse::Staleness(_)
         | PeerResponse::Settings(_)
         | PeerResponse::RespReport(_)
+        | PeerResponse::HotKeys(_)
         | PeerResponse::Links(_)
         | PeerResponse::Origin(_)
         | PeerResponse::ResponseDropped

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
+use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::listing::KeySelector;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::ErrorResponse;
@@ -103,6 +104,7 @@ impl RpcError {
             | PeerResponse::ChangedClocks(_)
             | PeerResponse::Links(_)
             | PeerResponse::Origin(_)
+            | PeerResponse::HotKeys(_)
             | PeerResponse::Time(_) => Self::NoResponse("unexpected response type from the peer".to_owned()),
         }
     }
@@ -210,6 +212,18 @@ impl Peers {
     pub(crate) async fn resp_report(&self, node: NodeId) -> Result<RespReport, RpcError> {
         match self.send_and_wait(node, &PeerRequest::RespReport).await? {
             PeerResponse::RespReport(report) => Ok(report),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Fetches the most costly keys that a peer has coordinated.
+    pub(crate) async fn hot_keys(
+        &self,
+        node: NodeId,
+        bucket: Option<String>,
+    ) -> Result<HotKeyReport, RpcError> {
+        match self.send_and_wait(node, &PeerRequest::HotKeys(bucket)).await? {
+            PeerResponse::HotKeys(report) => Ok(report),
             other => Err(RpcError::from_response(other)),
         }
     }

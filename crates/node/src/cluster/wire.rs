@@ -12,6 +12,7 @@ use chinwag_protocol::admin::LinkStatus;
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::codec::{self, DecodeError};
 use chinwag_protocol::frame::EnqueueError;
+use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
@@ -136,6 +137,8 @@ pub enum PeerRequest {
     },
     /// Like `BoundedRead`, with the `dependencies` of a `SessionRead`.
     BoundedSessionRead { epoch_tag: EpochTag, read: BoundedRead, dependencies: DotSet },
+    /// Requests the most costly keys that the peer has coordinated, in one bucket or in all.
+    HotKeys(Option<String>),
 }
 
 impl PeerRequest {
@@ -433,6 +436,8 @@ pub enum PeerResponse {
     Origin(ClusterOrigin),
     /// The request was executed, but its response was dropped, because too many large responses are waiting to be sent.
     ResponseDropped,
+    /// The response to `HotKeys`.
+    HotKeys(HotKeyReport),
 }
 
 /// The facts that tell whether one cluster can have replaced another.

@@ -6,7 +6,7 @@ const FIXED_BYTES: u64 = 32 << 20;
 /// The shares of [`NodeLimits::memory`](super::NodeLimits::memory), in bytes.
 ///
 /// `requests` and `replication` are nearly empty unless a client or a replica is slow, so only 1/32 of the limit is set
-/// aside for them. The memory governor takes the rest from the key cache when it is needed.
+/// aside for them. The memory governor takes the rest, and the memory of `watches`, from the key cache when it is needed.
 ///
 /// The shares leave 32 MiB and 1/32 of the limit for the program, its connections and the allocator. Below a
 /// limit of 108 MiB they leave less, so that the key cache stays useful.
@@ -21,6 +21,8 @@ pub struct MemoryBudget {
     pub registers: u64,
     /// The requests in flight and the unsent responses, on all protocols: 1/8 of the limit, but at least 16 MiB.
     pub requests: u64,
+    /// The watches that wait for a change: as much as the key cache.
+    pub watches: u64,
     /// The requests that still wait for a replica after their clients have the responses: 1/8 of the limit.
     pub replication: u64,
     /// The pages of keys that copies and repairs are encoding, decoding or merging: 1/64 of the limit. Restored pages that
@@ -41,14 +43,16 @@ impl MemoryBudget {
         let queues = limit / 32;
         let reserve = FIXED_BYTES + limit / 32;
         let remainder = limit.saturating_sub(engine + merkle_history + registers + pages + queues + reserve);
+        let key_cache = remainder.max(limit / 8);
         Self {
             engine,
             merkle_history,
             registers,
             requests,
+            watches: key_cache,
             replication,
             pages,
-            key_cache: remainder.max(limit / 8),
+            key_cache,
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::get::FoundState;
 use super::outcomes::Responder;
 use super::session::SessionRead;
-use super::{ClientGet, Coordinator, deadline};
+use super::{ClientGet, Coordinator};
 use crate::buckets::Bucket;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{BoundedRead, BoundedState};
@@ -73,7 +73,7 @@ impl Coordinator {
         get.responder.set_max_staleness(max_staleness);
         let KeyLocation { group, ref key, .. } = get.location;
         let me = self.peers.me;
-        let deadline = deadline(get.options.timeout_ms);
+        let deadline = get.responder.deadline().end();
         let read =
             BoundedRead { key: key.clone(), rule, max_staleness, is_session_read: get.session.is_some() };
         let dependencies = get.session.as_ref().and_then(|read| read.dependencies(group));

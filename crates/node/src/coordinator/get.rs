@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
@@ -22,6 +21,7 @@ use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::bounded::{BoundedGet, level_for_bound};
+use super::hot_keys::KeyUse;
 use super::outcomes::Responder;
 use super::pending::{
     BlockedGet, CoordinatedRequest, GetOutcome, PendingGet, PendingRepair, RepairProgress, RequestKind,
@@ -30,7 +30,7 @@ use super::pending::{
 use super::read_policy::{self, ReadPurpose, SpareReplicas};
 use super::session::SessionRead;
 use super::session_tokens::check_token_size;
-use super::{Coordinator, deadline, names};
+use super::{Coordinator, names};
 use crate::cluster::view::{ClusterView, ReplicaTarget};
 use crate::key_location::KeyLocation;
 use crate::typed;
@@ -91,7 +91,7 @@ impl Coordinator {
             Some(bound) => {
                 self.start_bounded_get(view, BoundedGet { location, options, session, responder }, bound)
             }
-            None => self.start_get(location, view, options, deadline(options.timeout_ms), session, responder),
+            None => self.start_get(location, view, options, responder.deadline().end(), session, responder),
         }
     }
 
@@ -145,13 +145,11 @@ impl Coordinator {
         let (targets, spares) = read_policy::fan_out(policy, purpose, &requirement, candidates, distance);
         let repair = read_policy::repair(policy, purpose, self.config.repair.read_repair);
         let client_round_trip = responder.round_trip();
-        let queue_time =
-            (deadline - responder.began()).saturating_sub(Duration::from_millis(options.timeout_ms.into()));
+        let began = responder.deadline().arrived_at;
         let client = WaitingClient::new(responder, options, allow_fallbacks);
-        let mut get = PendingGet::new(client, requirement, repair, session);
+        let mut get = PendingGet::new(client, began, requirement, repair, session);
         get.purpose = purpose;
         get.client_round_trip = client_round_trip;
-        get.queue_time = queue_time;
         get.spares = spares;
         let kind = RequestKind::Get(get);
         self.begin(CoordinatedRequest { location, view, trace: options.trace, deadline, kind }, &targets);
@@ -286,6 +284,7 @@ impl Coordinator {
         let replicas = responder.replica_names(view, replicas);
         let entries = responder.entries();
         let state = found.visible;
+        self.record_cost(location, KeyUse::of(state, 1), responder.deadline());
         let respond_at = |now_ms, seen: &DotSet| GetResponse {
             context: self.seal_read_context(location, found, now_ms),
             ..Self::build_response(location, state, now_ms, seen, replicas, entries)

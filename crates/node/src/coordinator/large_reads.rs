@@ -1,4 +1,4 @@
-//! Charges a large value to its client's memory as soon as one replica has returned it. Admission control cannot know
+//! Charges a large value to its client's memory as soon as one replica has returned it. The gate cannot know
 //! the size of a value, and many gets may hold theirs while they wait for their quorums.
 
 use chinwag_protocol::frame::SMALL_BYTES_MAX;

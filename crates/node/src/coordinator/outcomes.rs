@@ -8,12 +8,13 @@ use chinwag_protocol::memory::MemoryCharge;
 use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::register::RegisterOperation;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
-use tokio::time::Instant;
 
+use super::combining::CombinedWrites;
 use super::typed::WaitingWrite;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
 use crate::counters::Counter;
+use crate::gate::Deadline;
 use crate::reply::{ClientReply, ReplyHandle};
 
 /// The outcome counters for each kind of request.
@@ -71,10 +72,12 @@ pub(crate) enum Responder {
     Get { reply: ClientReply, include_metadata: bool, entries: Vec<Bytes>, max_staleness: Option<Duration> },
     /// A client that sent a put or a delete.
     Put { reply: ClientReply, is_delete: bool },
-    /// A peer that forwarded a put, which this node received at `began`.
-    Peer { reply: ReplyHandle, forwarder: NodeId, began: Instant },
+    /// A peer that forwarded a put.
+    Peer { reply: ReplyHandle, forwarder: NodeId },
     /// A typed write, which continues when the read that precedes it has succeeded.
     Write(Box<WaitingWrite>),
+    /// The clients and peers whose typed writes have become one.
+    Combined(Box<CombinedWrites>),
 }
 
 impl Responder {
@@ -96,7 +99,7 @@ impl Responder {
     pub(super) fn entries(&self) -> &[Bytes] {
         match self {
             Self::Get { entries, .. } => entries,
-            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) => &[],
+            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) => &[],
         }
     }
 
@@ -114,15 +117,25 @@ impl Responder {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.round_trip(),
             Self::Peer { reply, .. } => reply.round_trip(),
             Self::Write(write) => write.responder.round_trip(),
+            Self::Combined(writes) => writes.responders().map(Self::round_trip).max().unwrap_or_default(),
         }
     }
 
-    /// Returns the instant at which this node started to handle the request.
-    pub(super) fn began(&self) -> Instant {
+    pub(super) fn deadline(&self) -> Deadline {
         match self {
-            Self::Get { reply, .. } | Self::Put { reply, .. } => reply.began,
-            Self::Peer { began, .. } => *began,
-            Self::Write(write) => write.responder.began(),
+            Self::Get { reply, .. } | Self::Put { reply, .. } => reply.deadline(),
+            Self::Peer { reply, .. } => reply.ticket.deadline,
+            Self::Write(write) => write.responder.deadline(),
+            Self::Combined(writes) => writes.deadline(),
+        }
+    }
+
+    /// Returns the peer that has forwarded a put.
+    pub(super) fn forwarder(&self) -> Option<NodeId> {
+        match self {
+            Self::Peer { forwarder, .. } => Some(*forwarder),
+            Self::Combined(writes) => writes.responders().next()?.forwarder(),
+            Self::Get { .. } | Self::Put { .. } | Self::Write(_) => None,
         }
     }
 
@@ -130,7 +143,7 @@ impl Responder {
     pub(super) const fn read_memory(&mut self) -> Option<&mut MemoryCharge> {
         match self {
             Self::Get { reply, .. } => reply.memory(),
-            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) => None,
+            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) => None,
         }
     }
 
@@ -139,6 +152,7 @@ impl Responder {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.is_abandoned(),
             Self::Peer { reply, .. } => reply.is_abandoned(),
             Self::Write(write) => write.responder.is_disconnected(),
+            Self::Combined(writes) => writes.responders().all(Self::is_disconnected),
         }
     }
 
@@ -171,6 +185,13 @@ impl Responder {
             Self::Put { reply, is_delete: false } => (reply, &outcomes.puts),
             Self::Put { reply, is_delete: true } => (reply, &outcomes.deletes),
             Self::Peer { reply, .. } => return respond_to_peer(reply, response),
+            Self::Combined(writes) => {
+                let response = response.and_then(|response| match response {
+                    Response::Put(response) => Ok(response),
+                    _ => Err(ErrorResponse::internal("a combined write returned an unexpected response")),
+                });
+                return writes.respond(outcomes, response);
+            }
             Self::Write(write) => {
                 let misrouted = || {
                     ErrorResponse::internal(
@@ -219,7 +240,7 @@ impl OutcomeCounters {
     /// Sends the response to a client and counts its outcome.
     pub(crate) fn respond(&self, reply: ClientReply, response: Result<Response, ErrorResponse>) {
         let error_code = response.as_ref().err().map(|error| error.code);
-        let duration = reply.began.elapsed();
+        let duration = reply.deadline().arrived_at.elapsed();
         if reply.try_send(response) {
             self.count(error_code);
             self.durations.observe(duration);

@@ -17,17 +17,19 @@ use chinwag_topology::{Placement, Quorum, QuorumRequirement, QuorumRule};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
+use super::hot_keys::KeyUse;
 use super::outcomes::Responder;
 use super::pending::{CoordinatedRequest, PendingPut, RequestKind, WaitingClient, WrittenVersion};
 use super::quorum::WriteQuorum;
 use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
 use super::staleness::LoggedWrite;
-use super::{Coordinator, deadline, names, quorum_unavailable, remaining_ms};
+use super::{Coordinator, names, quorum_unavailable};
 use crate::buckets::{BucketKind, content, may_set_expiry};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget, count_in_quorum};
 use crate::cluster::{RESEND_PAUSE, RpcError};
+use crate::gate::Deadline;
 use crate::key_location::KeyLocation;
 use crate::replica::{ReplicaWriteError, write_rejection};
 use crate::tracer::TraceEvent;
@@ -112,7 +114,7 @@ impl Coordinator {
     /// Makes one attempt at [`Self::put`]. A change of the configuration can cause further attempts.
     fn route_put(&self, request: PutRequest, responder: Responder, is_first_attempt: bool) {
         let view = self.peers.view();
-        let mut put = match self.validate_put(&view, request) {
+        let put = match self.validate_put(&view, request) {
             Ok(put) => put,
             Err(error) => return responder.reject(&self.outcomes, error),
         };
@@ -134,7 +136,7 @@ impl Coordinator {
             if is_forwarded || can_coordinate && time_error.is_none() {
                 return this.coordinate(this.peers.view(), put, responder);
             }
-            match this.forward(&mut put, responder.began(), time_error).await {
+            match this.forward(&put, responder.deadline(), time_error).await {
                 Some(Err(error)) => this.reject_validated(responder, error, put.request.options),
                 Some(Ok(response)) => {
                     let write = LoggedWrite::relayed(&put.location, response.dot);
@@ -148,9 +150,11 @@ impl Coordinator {
     }
 
     /// Runs a put on this node.
-    fn coordinate(&self, view: Arc<ClusterView>, put: ValidatedPut, responder: Responder) {
-        if let Err(error) = self.admit(&view, &put, responder.began()) {
+    pub(super) fn coordinate(&self, view: Arc<ClusterView>, put: ValidatedPut, responder: Responder) {
+        if let Err(error) = self.admit(&view, &put, responder.deadline()) {
             responder.reject(&self.outcomes, error);
+        } else if !matches!(responder, Responder::Combined(_)) && self.busy_keys.must_track(&put) {
+            self.start_or_combine(put, responder);
         } else if self.needs_read(&view, &put.location, &put.request) {
             self.read_before_write(view, put, responder);
         } else {
@@ -158,20 +162,20 @@ impl Coordinator {
         }
     }
 
-    /// Decides whether this node may now create a version for a put that it received at `began`. All conditions can change
+    /// Decides whether this node may now create a version for a put. All conditions can change
     /// while a put waits, so nothing may be awaited between this call and the write.
     pub(super) fn admit(
         &self,
         view: &ClusterView,
         put: &ValidatedPut,
-        began: Instant,
+        deadline: Deadline,
     ) -> Result<(), ErrorResponse> {
         if !view.is_primary(put.location.group, self.peers.me) {
             return Err(ErrorResponse::unavailable("the key's partition has just moved to other nodes")
                 .with_hint("retry the request"));
         }
         self.check_time(put)?;
-        self.context.stalls.check(put.scope(), began)
+        self.context.stalls.check(put.scope(), deadline.arrived_at)
     }
 
     /// Validates a put before anything is sent, and applies the bucket's settings to its options.
@@ -237,6 +241,11 @@ impl Coordinator {
     /// Rejects a put that has passed validation. An `Invalid` error at this stage means too many siblings,
     /// and is delayed by up to [`SIBLING_ERROR_DELAY`].
     fn reject_validated(&self, mut responder: Responder, error: ErrorResponse, options: RequestOptions) {
+        if let Responder::Combined(writes) = responder {
+            return writes
+                .into_responders()
+                .for_each(|part| self.reject_validated(part, error.clone(), options));
+        }
         let (Responder::Put { reply, .. }, ErrorCode::Invalid, Some(this)) =
             (&mut responder, error.code, self.this.upgrade())
         else {
@@ -261,14 +270,13 @@ impl Coordinator {
     /// replicas of its own zone.
     async fn forward(
         &self,
-        put: &mut ValidatedPut,
-        began: Instant,
+        put: &ValidatedPut,
+        deadline: Deadline,
         mut last_error: Option<ErrorResponse>,
     ) -> Option<Result<PutResponse, ErrorResponse>> {
         let Self { peers, topology, .. } = self;
         let scope = put.scope();
         let ValidatedPut { request: put, location, .. } = put;
-        let deadline = deadline(put.options.timeout_ms);
         let view = peers.view();
         let zone = self.zone(&view);
         let is_local = put.options.consistency.is_local() && view.configuration.uses_zones();
@@ -280,26 +288,34 @@ impl Coordinator {
                 continue;
             }
             let next_attempt = Instant::now() + RESEND_PAUSE;
-            if !peers.wait_for_connection(primary, deadline).await {
-                if last_error.is_none() && next_attempt < deadline && peers.view().is_reachable(primary) {
+            if !peers.wait_for_connection(primary, deadline.end()).await {
+                if last_error.is_none() && next_attempt < deadline.end() && peers.view().is_reachable(primary)
+                {
                     sleep_until(next_attempt).await;
                     primaries.push_back(primary);
                 }
                 continue;
             }
-            if let Err(error) = self.context.stalls.check(scope, began) {
+            if let Err(error) = self.context.stalls.check(scope, deadline.arrived_at) {
                 return Some(Err(error));
             }
-            put.options.timeout_ms = remaining_ms(deadline);
+            let options = RequestOptions { timeout_ms: deadline.remaining_ms(), ..put.options };
+            let forwarded = PutRequest { options, ..put.clone() };
             let response =
-                topology.replica_rpc().forward_put(primary, view.epoch_tag(location.group), put.clone());
-            match timeout_at(deadline, peers.ping_if_overdue(location.group, response)).await {
+                topology.replica_rpc().forward_put(primary, view.epoch_tag(location.group), forwarded);
+            match timeout_at(deadline.end(), peers.ping_if_overdue(location.group, response)).await {
+                // With the little time that is left, another attempt would probably end with an unknown outcome.
+                Ok(Ok(Err(error)))
+                    if error.code == ErrorCode::Overloaded
+                        && Instant::now() > deadline.latest_start_under_load() =>
+                {
+                    return Some(Err(error));
+                }
                 Ok(Ok(Err(error))) if error.code.is_unavailable() => last_error = Some(error),
                 Ok(Ok(outcome)) => return Some(outcome),
                 Ok(Err(RpcError::EpochMismatch))
                     if peers.view().epoch_tag(location.group) != view.epoch_tag(location.group) =>
                 {
-                    put.options.timeout_ms = remaining_ms(deadline);
                     return None;
                 }
                 Ok(Err(RpcError::NoSpace(_) | RpcError::EpochMismatch)) => {}
@@ -537,6 +553,12 @@ impl Coordinator {
             Err(error) => return self.reject_validated(responder, error, options),
         };
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
+        let mut requests = 1;
+        if let Responder::Combined(writes) = &responder {
+            writes.record_state(&written.state);
+            requests = writes.responders().len();
+        }
+        self.record_cost(&location, KeyUse::of(&written.state, requests), responder.deadline());
         let logged = LoggedWrite::new(&location, &written);
         let context = self.seal_context(&location, written.context);
         let count_siblings = || written.state.visible_siblings(self.context.cluster_time.now_ms()).count();
@@ -550,6 +572,7 @@ impl Coordinator {
             timestamp: written.timestamp.map(u64::from),
             logged,
         };
+        let deadline = responder.deadline().end();
         let client = WaitingClient::new(responder, options, self.is_sloppy(options));
         let kind = RequestKind::Put(PendingPut {
             client,
@@ -560,7 +583,6 @@ impl Coordinator {
         });
         targets.retain(|target| target.replica != me);
         targets.insert(0, ReplicaTarget { replica: me, hint_for: None });
-        let deadline = deadline(options.timeout_ms);
         let trace = options.trace;
         // Replication runs concurrently with the local commit.
         let Some(tag) = self.begin(CoordinatedRequest { location, view, trace, deadline, kind }, &targets)

@@ -132,7 +132,7 @@ impl StalenessChecks {
         quorum: &[NodeId],
         responder: &Responder,
     ) {
-        if let &Responder::Peer { forwarder, .. } = responder {
+        if let Some(forwarder) = responder.forwarder() {
             write.route = WriteRoute::ForwardedBy(forwarder);
         }
         let sent_us = micros(self.origin.elapsed());

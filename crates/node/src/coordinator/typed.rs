@@ -10,12 +10,11 @@ use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, Pu
 use chinwag_safety::without_rule;
 use chinwag_storage::{Dependencies, KeyState};
 use chinwag_topology::Capability;
-use tokio::time::Instant;
 
+use super::Coordinator;
 use super::outcomes::{RequestOutcomes, Responder};
 use super::put::{LocalWrite, ValidatedPut};
 use super::session::{ActiveSession, SessionRead};
-use super::{Coordinator, deadline, remaining_ms};
 use crate::cluster::view::ClusterView;
 use crate::key_location::KeyLocation;
 use crate::typed;
@@ -24,7 +23,6 @@ use crate::typed;
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
     put: ValidatedPut,
-    deadline: Instant,
     pub(super) responder: Responder,
 }
 
@@ -93,7 +91,7 @@ impl Coordinator {
                 || self.topology.is_complete(view, location.group, strict) != Ok(true))
     }
 
-    /// Starts the read that precedes a typed write. The read may take half of the timeout, so that its failure
+    /// Starts the read that precedes a typed write. The read may take half of the remaining time, so that its failure
     /// reaches the client as a definite error, and so that the write has time to reach its quorum.
     pub(super) fn read_before_write(&self, view: Arc<ClusterView>, put: ValidatedPut, responder: Responder) {
         let request = &put.request;
@@ -106,33 +104,27 @@ impl Coordinator {
             session.state.read_dependencies.union_with(&session.state.write_dependencies);
             Box::new(SessionRead::new(session, self.session_tokens.abandoned()))
         });
-        let timeout_ms = request.options.timeout_ms;
-        let options = RequestOptions {
-            timeout_ms: timeout_ms.div_ceil(2),
-            trace: None,
-            staleness: false,
-            ..request.options
-        };
+        let options = RequestOptions { trace: None, staleness: false, ..request.options };
+        let read_deadline = responder.deadline().halfway();
         let location = put.location.clone();
-        let write = Box::new(WaitingWrite { put, deadline: deadline(timeout_ms), responder });
-        self.start_get(location, view, options, deadline(options.timeout_ms), read, Responder::Write(write));
+        let write = Box::new(WaitingWrite { put, responder });
+        self.start_get(location, view, options, read_deadline, read, Responder::Write(write));
     }
 
     /// Continues a typed write with the result of its read; see `Store::merge_read`.
     pub(super) fn write_after_read(
         &self,
-        WaitingWrite { mut put, deadline, responder }: WaitingWrite,
+        WaitingWrite { put, responder }: WaitingWrite,
         records: &KeyState,
         visible: &KeyState,
     ) {
         let view = self.peers.view();
         let merged = self
-            .admit(&view, &put, responder.began())
+            .admit(&view, &put, responder.deadline())
             .and_then(|()| self.replica.merge_read(&put.location, records, visible));
         if let Err(error) = merged {
             return responder.reject(&self.outcomes, error);
         }
-        put.request.options.timeout_ms = remaining_ms(deadline);
         self.write_and_replicate(view, put, responder);
     }
 

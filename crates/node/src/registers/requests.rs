@@ -18,9 +18,10 @@ use tokio::time::{Instant, sleep};
 use super::RegisterService;
 use crate::cluster::RESEND_PAUSE;
 use crate::cluster::view::ClusterView;
+use crate::coordinator::hot_keys::KeyUse;
+use crate::coordinator::names;
 use crate::coordinator::session::ActiveSession;
 use crate::coordinator::session_tokens::check_token_size;
-use crate::coordinator::{deadline, names, remaining_ms};
 use crate::key_location::KeyLocation;
 use crate::reply::ClientReply;
 
@@ -38,17 +39,16 @@ pub(super) fn no_majority(code: ErrorCode) -> ErrorResponse {
 impl RegisterService {
     /// Runs an operation on a register as its proposer. If only failed connections prevent a majority, first waits for
     /// up to half of the timeout. The other half leaves the client time to try another node.
-    pub(crate) fn handle_client_request(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
+    pub(crate) fn handle_client_request(self: &Arc<Self>, request: RegisterRequest, reply: ClientReply) {
         if !self.lacks_only_connections(&request) {
             return self.propose(request, reply);
         }
         let this = self.clone();
-        let [wait_end, end] = [request.timeout_ms / 2, request.timeout_ms].map(deadline);
+        let wait_end = reply.deadline().halfway();
         self.context.tasks.spawn(async move {
             while Instant::now() < wait_end && this.lacks_only_connections(&request) {
                 let Some(()) = this.context.run_until_cancelled(sleep(RESEND_PAUSE)).await else { return };
             }
-            request.timeout_ms = remaining_ms(end);
             this.propose(request, reply);
         });
     }
@@ -69,7 +69,8 @@ impl RegisterService {
 
     fn propose(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
         let is_read = request.operation == RegisterOperation::Read;
-        let validated = self.validate(&mut request, reply.began);
+        let deadline = reply.deadline();
+        let validated = self.validate(&mut request, deadline.arrived_at);
         let respond = move |this: &Self, decided: Result<RegisterResponse, ErrorResponse>| {
             let outcomes = &this.coordinator.outcomes;
             let outcome = if is_read { &outcomes.register_reads } else { &outcomes.register_changes };
@@ -80,8 +81,20 @@ impl RegisterService {
             Ok((location, session)) => {
                 let key = RegisterKey::new(location.group, &location.key);
                 let this = self.clone();
-                let on_done = move |result| respond(&this, this.build_response(&location, result, session));
-                self.paxos.propose(key, request.operation, deadline(request.timeout_ms), on_done);
+                let written_bytes = match &request.operation {
+                    RegisterOperation::RegisterUpdate(update) => update.value.as_ref().map_or(0, Bytes::len),
+                    _ => 0,
+                };
+                let on_done = move |result| {
+                    let response = this.build_response(&location, result, session);
+                    let bytes = match response.as_ref().map(|response| &response.outcome) {
+                        Ok(RegisterOutcome::Found(Some(found))) => found.value.len(),
+                        _ => written_bytes,
+                    };
+                    this.coordinator.record_cost(&location, KeyUse::of_register(bytes), deadline);
+                    respond(&this, response);
+                };
+                self.paxos.propose(key, request.operation, deadline.end(), on_done);
             }
         }
     }

@@ -44,10 +44,7 @@ impl Replica {
                 let written =
                     self.store.put_if(&location.key, context, version, written_at, expired_by_ms, check);
                 let written = written.map_err(|error| cannot_write(&error))??;
-                self.record_sibling_count(
-                    &location.bucket.name,
-                    written.state.visible_siblings(now_ms).count(),
-                );
+                self.record_sibling_count(location, written.state.visible_siblings(now_ms).count());
                 Ok(written)
             }
             BucketKind::Lww => {
@@ -94,14 +91,15 @@ impl Replica {
 
     /// Records a key's sibling count, and warns the first time that any key reaches
     /// `SIBLING_WARNING_THRESHOLD`.
-    fn record_sibling_count(&self, bucket: &str, siblings: usize) {
+    fn record_sibling_count(&self, location: &KeyLocation, siblings: usize) {
         let previous_peak = self.peak_siblings.value();
         self.peak_siblings.record(siblings);
         if previous_peak < SIBLING_WARNING_THRESHOLD
             && self.peak_siblings.value() >= SIBLING_WARNING_THRESHOLD
         {
             tracing::warn!(
-                bucket,
+                bucket = location.bucket.name,
+                key = %location.key.key.escape_ascii(),
                 siblings,
                 hint = "check that each put passes the causal context that the preceding get returned",
                 "a key is accumulating siblings"

@@ -10,21 +10,28 @@ use chinwag_storage::KeyState;
 use super::NodeService;
 use super::listing::check_page_size;
 use super::versions::VersionPage;
+use crate::gate::Deadline;
 
 impl NodeService {
     /// Examines up to [`PAGE_KEYS_MAX`] keys, and returns those that are in conflict. The page ends before a key whose
     /// partition has moved meanwhile, or is incomplete if that key is the first.
-    pub(super) async fn list_conflicts(&self, request: ListRequest) -> Result<ListResponse, ErrorResponse> {
+    pub(super) async fn list_conflicts(
+        &self,
+        request: ListRequest,
+        deadline: Deadline,
+    ) -> Result<ListResponse, ErrorResponse> {
         check_page_size(request.limit)?;
         let view = self.peers.view();
         let bucket = view.buckets()?.bucket(request.coverage.bucket.as_deref())?;
         if !bucket.kind.has_siblings() {
             return Ok(ListResponse::default());
         }
-        let all = self.list(ListRequest { limit: PAGE_KEYS_MAX, ..request.clone() }).await?;
+        let all = self.list(ListRequest { limit: PAGE_KEYS_MAX, ..request.clone() }, deadline).await?;
         let locations = all.keys.iter().map(|listed| view.locate(Some(&bucket.name), &listed.key));
         let mut versions = VersionPage::new(view.clone(), locations.collect::<Result<_, _>>()?);
-        let result = self.coverage_query(&request.coverage, |replica| versions.request(replica)).await?;
+        let result = self
+            .coverage_query(&request.coverage, deadline.end(), |replica| versions.request(replica))
+            .await?;
         let read = versions.record(&result).into_values().min().unwrap_or(all.keys.len());
         versions.keys.truncate(read);
         let moved = versions.truncate_at_moved_key(&self.peers.view()).err().map(|error| error.to_string());

@@ -197,9 +197,9 @@ impl NodeService {
     pub(super) async fn coverage_query(
         &self,
         coverage: &Coverage,
+        deadline: Instant,
         scan: impl Fn(NodeId) -> ScanRequest,
     ) -> Result<CoverageResult, ErrorResponse> {
-        let deadline = deadline(coverage.timeout_ms);
         loop {
             let result = self.collect_quorums(self.plan_coverage(coverage, None)?, &scan, deadline).await;
             let is_current = self.peers.view().configuration.id() == result.view.configuration.id();

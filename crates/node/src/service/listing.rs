@@ -13,6 +13,7 @@ use super::NodeService;
 use super::coverage::{CoverageResult, placements};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ScanRequest, ScanResponse};
+use crate::gate::Deadline;
 
 /// The most steps in which a replica skips deleted or expired keys for one page. The client then gets a shorter page.
 const SKIPPING_STEPS_MAX: usize = 256;
@@ -39,9 +40,13 @@ impl NodeService {
         Ok(IndexPage { keys, next })
     }
 
-    pub(super) async fn list(&self, request: ListRequest) -> Result<ListResponse, ErrorResponse> {
+    pub(super) async fn list(
+        &self,
+        request: ListRequest,
+        deadline: Deadline,
+    ) -> Result<ListResponse, ErrorResponse> {
         let scan = self.index_scan(&self.peers.view(), &request)?;
-        let result = self.coverage_query(&request.coverage, scan).await?;
+        let result = self.coverage_query(&request.coverage, deadline.end(), scan).await?;
         let (keys, next) = self.merge_pages(&result, &result.counted_replicas(), request.limit);
         Ok(ListResponse {
             keys: keys

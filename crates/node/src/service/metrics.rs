@@ -175,8 +175,7 @@ fn transport(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(
         catalog::TRANSPORT_CONNECTIONS_REJECTED.with_samples(each(&|it| it.rejections.connections.value())),
     );
-    metrics
-        .push(catalog::TRANSPORT_REQUESTS_REJECTED.with_value(service.listeners.admission.rejected.value()));
+    metrics.push(catalog::TRANSPORT_REQUESTS_REJECTED.with_value(service.listeners.gate.rejected.value()));
     metrics.push(catalog::STALLED_WRITES.with_value(service.context.stalls.rejected_writes()));
     let drops =
         |endpoint: &Endpoint| Some(sample(&[("channel", endpoint.channel.label())], endpoint.drops()?));

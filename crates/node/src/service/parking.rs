@@ -3,25 +3,22 @@
 //! A request is parked before its dispatch. Its deadline, its epoch and the stall rule are therefore checked after the wait.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, Request};
 use chinwag_storage::EngineRead;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 use tracing::Instrument as _;
 
 use super::NodeService;
 use crate::cluster::wire::{BoundedRead, PeerRequest};
-use crate::context::BACKLOG_MAX;
+use crate::gate::Deadline;
 use crate::key_location::KeyLocation;
 use crate::prefetch::ParkedRequest;
-use crate::transport::admission::QueuePosition;
 
 impl NodeService {
     pub(super) fn park_client_request(&self, request: &Request) -> Option<ParkedRequest> {
         match request {
-            _ if !self.context.prefetcher.is_active() => None,
             Request::Get { bucket, key, .. } | Request::Put(PutRequest { bucket, key, .. }) => {
                 self.park_by_name(bucket.as_deref(), key)
             }
@@ -40,12 +37,14 @@ impl NodeService {
             | PeerRequest::Write { key, .. }
             | PeerRequest::WriteDelta { key, .. } => prefetcher.park(&key.key, self.store.slow_reads(key)),
             PeerRequest::Register { key, .. } => self.registers.acceptor.park(key),
-            PeerRequest::Coordinate(put, ..) => self.park_by_name(put.bucket.as_deref(), &put.key),
             _ => None,
         }
     }
 
-    fn park_by_name(&self, bucket: Option<&str>, key: &Bytes) -> Option<ParkedRequest> {
+    pub(super) fn park_by_name(&self, bucket: Option<&str>, key: &Bytes) -> Option<ParkedRequest> {
+        if !self.context.prefetcher.is_active() {
+            return None;
+        }
         let location = self.peers.view().locate(bucket, key).ok()?;
         self.context.prefetcher.park(&location.key.key, self.slow_reads(&location))
     }
@@ -59,34 +58,41 @@ impl NodeService {
         }
     }
 
-    /// Calls `resume` once the request can be dispatched, or with an error if the disk cannot serve the request in time.
-    /// `timeout_ms` is `None` for a replica request.
+    /// Calls `start` once a request that this node coordinates can start, or with an error if no time is left for the request.
+    pub(super) fn start_after_prefetch(
+        self: &Arc<Self>,
+        parked: Option<ParkedRequest>,
+        deadline: Deadline,
+        start: impl FnOnce(&Arc<Self>, Result<(), ErrorResponse>) + Send + 'static,
+    ) {
+        let gate = &self.listeners.gate;
+        let Some(parked) = parked else { return start(self, gate.check_unexpired(deadline)) };
+        if !self
+            .context
+            .prefetcher
+            .request_backlog()
+            .is_some_and(|backlog| gate.admits_disk_wait(backlog, deadline))
+        {
+            return start(self, Err(gate.reject_for_disk()));
+        }
+        self.resume_after_prefetch(parked, deadline, move |node, is_loaded| {
+            let gate = &node.listeners.gate;
+            start(node, if is_loaded { gate.check_unexpired(deadline) } else { Err(gate.reject_for_disk()) });
+        });
+    }
+
+    /// Calls `resume` with true once the request can be dispatched, or with false if the disk has not served the request in time.
     pub(super) fn resume_after_prefetch(
         self: &Arc<Self>,
         parked: ParkedRequest,
-        arrived_at: Instant,
-        timeout_ms: Option<u32>,
-        resume: impl FnOnce(&Arc<Self>, Result<(), ErrorResponse>) + Send + 'static,
+        deadline: Deadline,
+        resume: impl FnOnce(&Arc<Self>, bool) + Send + 'static,
     ) {
-        let admission = &self.listeners.admission;
-        let is_admitted = self.context.prefetcher.request_backlog().is_some_and(|disk_backlog| {
-            admission
-                .admits(timeout_ms, QueuePosition { waited: arrived_at.elapsed(), ahead: 0, disk_backlog })
-        });
-        if !is_admitted {
-            return resume(self, Err(admission.reject_for_disk(timeout_ms.is_some())));
-        }
-        // The rest of the timeout is left for the replicas, or for the rejection to reach the client.
-        let deadline =
-            arrived_at + timeout_ms.map_or(BACKLOG_MAX, |ms| Duration::from_millis(ms.into()) * 3 / 4);
         let this = self.clone();
         let task = async move {
-            if let Some(waited) = this.context.run_until_cancelled(timeout_at(deadline, parked.wait())).await
-            {
-                resume(
-                    &this,
-                    waited.map_err(|_elapsed| this.listeners.admission.reject_for_disk(timeout_ms.is_some())),
-                );
+            let waiting = timeout_at(deadline.latest_resume(), parked.wait());
+            if let Some(waited) = this.context.run_until_cancelled(waiting).await {
+                resume(&this, waited.is_ok());
             }
         };
         self.context.tasks.spawn(task.in_current_span());

@@ -7,12 +7,10 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_protocol::frame::Frame;
 use chinwag_protocol::socket::canonical;
-use chinwag_protocol::wire::{ErrorResponse, PutRequest};
+use chinwag_protocol::wire::PutRequest;
 use chinwag_storage::IncomingState;
 use chinwag_topology::EpochTag;
-use futures_util::StreamExt as _;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -23,11 +21,11 @@ use crate::cluster::time_sync;
 use crate::cluster::wire::{PeerRequest, PeerResponse, ScanRequest};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
+use crate::gate::{Deadline, QueuedRequest, REQUEST_OVERHEAD_BYTES, SLOW_DISK, TimeSlice};
 use crate::prefetch::ParkedRequest;
 use crate::registers::state_transfer;
 use crate::repair::{anti_entropy, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
-use crate::transport::admission::{QueuePosition, REQUEST_OVERHEAD_BYTES};
 use crate::transport::inbox::ReceivedRequest;
 
 /// A full queue of large responses delays a peer's further requests until one of those responses has waited this long.
@@ -44,109 +42,120 @@ fn refusal(request: &PeerRequest) -> Option<PeerResponse> {
 }
 
 impl NodeService {
-    /// Dispatches the requests of a batch for which the node has time, and rejects the others. Returns `None` if a
+    /// Serves the requests of a batch for which the node has time, and rejects the others. Returns `None` if a
     /// request is malformed.
-    pub(super) async fn admit_peer_requests(
+    pub(super) async fn serve_peer_requests(
         self: &Arc<Self>,
         batch: Drain<'_, ReceivedRequest>,
         mut replies: ReplyBatch<'_>,
+        slice: &mut TimeSlice,
     ) -> Option<()> {
         replies.wait_for_capacity().await;
         self.peers.rpcs_received.add(batch.len() as u64);
-        let now = Instant::now();
         let is_refused = self.peers.is_refused(&replies.stream.connection);
-        let mut admitted = Vec::with_capacity(batch.len());
         for received in batch {
             let ReceivedRequest { ref frame, arrived_at, .. } = received;
             let request = replies.decode(&frame.body)?;
-            let position = QueuePosition::new(now - arrived_at, admitted.len());
+            let deadline = Deadline::of_replica_request(arrived_at);
             let rejection =
-                if is_refused { refusal(&request) } else { self.overload_response(&request, position) };
-            match rejection {
-                None => admitted.push((request, received)),
-                Some(rejection) => replies.stream.send_error(frame.call, &rejection),
+                if is_refused { refusal(&request) } else { self.overload_response(&request, deadline) };
+            if let Some(rejection) = rejection {
+                replies.stream.send_error(frame.call, &rejection);
+                continue;
             }
-        }
-        let mut simulated_service = self.listeners.admission.simulate_service(admitted.len());
-        if let count @ 1.. = admitted.iter().filter(|(request, _)| request.is_foreground()).count() {
-            self.context.foreground_load.record_requests(count as u64, now);
-        }
-        for (request, received) in admitted {
-            simulated_service.next().await;
-            replies.stream.frames.wait_for_large_capacity(BACKPRESSURE_MAX).await;
-            let call = received.frame.call;
+            if request.is_foreground() {
+                self.context.foreground_load.record_requests(1, arrived_at);
+            }
+            // A forwarded put takes its turn in the gate's queue.
+            if !matches!(request, PeerRequest::Coordinate(..)) {
+                self.listeners.gate.take_peer_turn(arrived_at, slice).await;
+                replies.stream.frames.wait_for_large_capacity(BACKPRESSURE_MAX).await;
+            }
             match self.park_peer_request(&request) {
-                None => self.dispatch_peer_request(request, call, received.arrived_at, &mut replies),
-                Some(parked) => self.dispatch_after_prefetch(request, &received, parked, replies.defer(call)),
+                None => self.dispatch_peer_request(request, &received, &mut replies),
+                Some(parked) => self.dispatch_after_prefetch(request, received, parked, &mut replies),
             }
         }
         Some(())
+    }
+
+    /// Passes a forwarded put to the gate's queue, where the put waits like that of a client.
+    fn submit_forwarded_put(
+        &self,
+        (put, epoch_tag, forwarder): (PutRequest, EpochTag, NodeId),
+        received: &ReceivedRequest,
+        replies: &mut ReplyBatch<'_>,
+    ) {
+        let mut reply = defer_with_memory(
+            replies,
+            received,
+            Deadline::new(received.arrived_at, Some(put.options.timeout_ms)),
+        );
+        reply.release_permit();
+        let admitted = match reply.ticket.memory {
+            None => Err(self.listeners.gate.reject_for_memory()),
+            Some(_) if received.was_unread => self.context.stalls.check_unread(put.mutation.write_scope()),
+            Some(_) => Ok(()),
+        };
+        let request = QueuedRequest::Forwarded { put, epoch_tag, forwarder, reply };
+        match admitted {
+            Ok(()) => self.submit(request),
+            Err(error) => self.reject((request.into(), error)),
+        }
     }
 
     /// Dispatches a request that waits for the disk, or rejects it if the node lacks the time or the memory.
     fn dispatch_after_prefetch(
         self: &Arc<Self>,
         request: PeerRequest,
-        received: &ReceivedRequest,
+        received: ReceivedRequest,
         parked: ParkedRequest,
-        mut reply: ReplyHandle,
+        replies: &mut ReplyBatch<'_>,
     ) {
-        let ReceivedRequest { frame: Frame { call, ref body }, arrived_at, .. } = *received;
-        let timeout_ms = match &request {
-            PeerRequest::Coordinate(put, ..) => Some(put.options.timeout_ms),
-            _ => None,
-        };
-        reply.memory = reply.stream.memory.try_reserve(REQUEST_OVERHEAD_BYTES + body.len());
-        let has_memory = reply.memory.is_some();
-        let resume = move |node: &Arc<Self>, waited: Result<(), ErrorResponse>| match waited {
-            Ok(()) => {
-                if let Some(mut replies) = reply.take_batch(&node.listeners.request_tasks) {
-                    node.dispatch_peer_request(request, call, arrived_at, &mut replies);
-                }
-            }
-            Err(error) if timeout_ms.is_some() => respond(reply, &PeerResponse::Coordinated(Err(error))),
-            Err(error) => respond(reply, &PeerResponse::Failed(error.message)),
-        };
-        if has_memory {
-            self.resume_after_prefetch(parked, arrived_at, timeout_ms, resume);
-        } else {
-            resume(self, Err(self.listeners.admission.reject_for_disk(timeout_ms.is_some())));
+        let deadline = Deadline::of_replica_request(received.arrived_at);
+        let mut reply = defer_with_memory(replies, &received, deadline);
+        let fits = |backlog| Instant::now() + backlog <= deadline.latest_start();
+        if reply.ticket.memory.is_none() || !self.context.prefetcher.request_backlog().is_some_and(fits) {
+            return respond(reply, &PeerResponse::failed(SLOW_DISK));
         }
+        self.resume_after_prefetch(parked, deadline, move |node, is_loaded| {
+            if !is_loaded {
+                respond(reply, &PeerResponse::failed(SLOW_DISK));
+            } else if let Some(mut replies) = reply.take_batch() {
+                node.dispatch_peer_request(request, &received, &mut replies);
+            }
+        });
     }
 
-    /// Returns the rejection of a request that would wait too long. The number of background requests does not grow with
-    /// the clients' load, so those are always served.
-    fn overload_response(&self, request: &PeerRequest, mut position: QueuePosition) -> Option<PeerResponse> {
-        let admission = &self.listeners.admission;
-        let has_deadline = match request {
-            PeerRequest::Coordinate(PutRequest { options, .. }, ..) => {
-                let admitted = admission.check_backlog(Some(options.timeout_ms), position);
-                return admitted.err().map(|error| PeerResponse::Coordinated(Err(error)));
+    /// Returns the rejection of a replica's request that cannot start in time. The number of background requests does not grow
+    /// with the clients' load, so those are always served.
+    fn overload_response(&self, request: &PeerRequest, deadline: Deadline) -> Option<PeerResponse> {
+        let disk_backlog = match request {
+            PeerRequest::Coordinate(..) | PeerRequest::Scan { scan: ScanRequest::Partition { .. }, .. } => {
+                return None;
             }
-            PeerRequest::Scan { scan, .. } => {
-                position.disk_backlog = self.context.prefetcher.step_backlog();
-                !matches!(scan, ScanRequest::Partition { .. })
-            }
-            _ => request.is_foreground(),
+            PeerRequest::Scan { .. } => self.context.prefetcher.step_backlog(),
+            _ if request.is_foreground() => Duration::ZERO,
+            _ => return None,
         };
-        (has_deadline && !admission.admits(None, position))
+        (Instant::now() + disk_backlog > deadline.latest_start())
             .then(|| PeerResponse::failed("the replica is overloaded"))
     }
 
-    /// Serves the peer request with the number `call`. A read or a short query is served immediately. Other data
+    /// Serves the `request` in `received`. A read or a short query is served immediately. Other data
     /// requests are completed by the commit queue or the coordinator. Every remaining request gets its own task.
     #[expect(clippy::too_many_lines, reason = "the function is one table with a row for each request")]
     fn dispatch_peer_request(
         self: &Arc<Self>,
         request: PeerRequest,
-        call: u64,
-        arrived_at: Instant,
+        received: &ReceivedRequest,
         replies: &mut ReplyBatch<'_>,
     ) {
+        let call = received.frame.call;
         let stream = replies.stream;
         let send = |response| stream.send(call, &response, PeerResponse::unsent);
         let safe_times = &self.coordinator.safe_times;
-        let mut reply = || replies.defer(call);
+        let mut reply = || replies.defer(call, Deadline::of_replica_request(received.arrived_at), None);
         match request {
             PeerRequest::Read { key, epoch_tag, options, known_hash, trace } => {
                 send(self.replica_handler.handle_read(&key, epoch_tag, options, None, known_hash, trace));
@@ -176,7 +185,7 @@ impl NodeService {
                 self.replica_handler.handle_delta_write(&key, epoch_tag, *delta, trace, responder(reply()));
             }
             PeerRequest::Coordinate(put, epoch_tag, forwarder) => {
-                self.handle_forwarded_put(put, epoch_tag, forwarder, arrived_at, reply())
+                self.submit_forwarded_put((put, epoch_tag, forwarder), received, replies);
             }
             PeerRequest::Register { key, epoch_tag, request } => {
                 self.registers.paxos.handle_request(&key, epoch_tag, request, responder(reply()));
@@ -269,6 +278,7 @@ impl NodeService {
             PeerRequest::Origin { from } => self.spawn_handler(reply(), async move |node| {
                 PeerResponse::Origin(node.topology.origin_for(from).await)
             }),
+            PeerRequest::HotKeys(bucket) => send(PeerResponse::HotKeys(self.own_hot_keys(bucket.as_deref()))),
             PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
             PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
             PeerRequest::StorageUsage => self
@@ -313,27 +323,36 @@ impl NodeService {
         }
     }
 
-    /// Coordinates a put on behalf of a peer that has the same configuration.
-    fn handle_forwarded_put(
-        &self,
-        mut put: PutRequest,
+    /// Coordinates a put on behalf of a peer, after any wait for the disk.
+    pub(super) fn handle_forwarded_put(
+        self: &Arc<Self>,
+        put: PutRequest,
         epoch_tag: EpochTag,
         forwarder: NodeId,
-        arrived_at: Instant,
         reply: ReplyHandle,
     ) {
-        if let Err(error) =
-            self.listeners.admission.deduct_wait(Some(&mut put.options.timeout_ms), arrived_at.elapsed())
-        {
-            return respond(reply, &PeerResponse::Coordinated(Err(error)));
-        }
+        let parked = self.park_by_name(put.bucket.as_deref(), &put.key);
+        self.start_after_prefetch(parked, reply.ticket.deadline, move |node, started| match started {
+            Ok(()) => node.coordinate_for_peer(put, epoch_tag, forwarder, reply),
+            Err(error) => respond(reply, &PeerResponse::Coordinated(Err(error))),
+        });
+    }
+
+    /// Coordinates a put if its forwarder has the same configuration.
+    fn coordinate_for_peer(
+        &self,
+        put: PutRequest,
+        epoch_tag: EpochTag,
+        forwarder: NodeId,
+        reply: ReplyHandle,
+    ) {
         let view = self.peers.view();
         let location = view.locate(put.bucket.as_deref(), &put.key);
         let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
         match self.replica_handler.write_rejection(put.mutation.is_delete()) {
             _ if !epoch_matches => respond(reply, &PeerResponse::EpochMismatch),
             Some(rejection) => respond(reply, &rejection),
-            None => self.coordinator.put(put, Responder::Peer { reply, forwarder, began: arrived_at }),
+            None => self.coordinator.put(put, Responder::Peer { reply, forwarder }),
         }
     }
 
@@ -358,8 +377,18 @@ impl NodeService {
     }
 }
 
+/// Returns the handle for a request that has to wait. Its ticket has no memory if the peer's connection has none left.
+fn defer_with_memory(
+    replies: &mut ReplyBatch<'_>,
+    received: &ReceivedRequest,
+    deadline: Deadline,
+) -> ReplyHandle {
+    let memory = replies.stream.memory.try_reserve(REQUEST_OVERHEAD_BYTES + received.frame.body.len());
+    replies.defer(received.frame.call, deadline, memory)
+}
+
 /// Sends a response to a peer.
-fn respond(reply: ReplyHandle, response: &PeerResponse) {
+pub(super) fn respond(reply: ReplyHandle, response: &PeerResponse) {
     reply.send(response, PeerResponse::unsent);
 }
 

@@ -18,22 +18,21 @@ mod reader;
 mod subscriptions;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_protocol::listing::{KeySelector, PollRequest, PollResponse};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, ChangeLogs};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::primary::LocalLogs;
 use self::reader::{ChangeLogReader, LateScans};
 use super::NodeService;
 
-/// The maximum number of watch requests that wait at one node.
-const WAITING_MAX: usize = 1024;
 /// The maximum duration of a wait, which is limited because the client may have disconnected.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The interval at which the change logs are read without a notification, because a notification or a primary
@@ -44,13 +43,19 @@ const RECHECK: Duration = Duration::from_secs(2);
 const LINGER: Duration = Duration::from_millis(10);
 const LINGER_MAX: Duration = Duration::from_millis(160);
 
+/// The most waiting watches that begin to read before the node's other tasks run again. One change can wake thousands.
+const WAKEUPS_PER_TURN: usize = 16;
+
+/// A notification, and the number of requests that wait for it.
+type SharedNotification = (Arc<Notify>, usize);
+
 /// The watch state of a node, both as a coordinator and as a primary.
 #[derive(Debug)]
 pub(crate) struct WatchRegistry {
     local: LocalLogs,
     /// The notifications that clients' requests wait for, by the stored form of their keys.
-    waiting: Mutex<BTreeMap<(BucketId, KeySelector), Weak<Notify>>>,
-    wait_permits: Semaphore,
+    waiting: Mutex<BTreeMap<(BucketId, KeySelector), SharedNotification>>,
+    wakeups: Semaphore,
     late_scans: Mutex<LateScans>,
 }
 
@@ -59,7 +64,7 @@ impl WatchRegistry {
         Self {
             local: LocalLogs::new(change_logs),
             waiting: Mutex::default(),
-            wait_permits: Semaphore::new(WAITING_MAX),
+            wakeups: Semaphore::new(WAKEUPS_PER_TURN),
             late_scans: Mutex::default(),
         }
     }
@@ -69,27 +74,31 @@ impl WatchRegistry {
         let waiting = self.waiting.lock();
         changed
             .into_iter()
-            .filter_map(|keys| waiting.get(&(bucket, keys))?.upgrade())
-            .for_each(|it| it.notify_waiters());
+            .filter_map(|keys| waiting.get(&(bucket, keys)))
+            .for_each(|(notification, _)| notification.notify_waiters());
     }
 
-    fn notification(&self, watched: (BucketId, KeySelector)) -> Arc<Notify> {
+    fn subscribe(&self, watched: (BucketId, KeySelector)) -> WaitingWatch<'_> {
         let mut waiting = self.waiting.lock();
-        if waiting.len() > 2 * WAITING_MAX {
-            waiting.retain(|_, notification| notification.strong_count() > 0);
-        }
-        let notification = waiting.get(&watched).and_then(Weak::upgrade).unwrap_or_default();
-        waiting.insert(watched, Arc::downgrade(&notification));
-        notification
+        let (notification, count) = waiting.entry(watched.clone()).or_default();
+        *count += 1;
+        WaitingWatch { registry: self, notification: notification.clone(), watched }
     }
+}
 
-    fn permit(&self) -> Result<SemaphorePermit<'_>, ErrorResponse> {
-        self.wait_permits.try_acquire().map_err(|_full| {
-            ErrorResponse::overloaded(format!(
-                "this node has reached its limit of {WAITING_MAX} waiting watches"
-            ))
-            .with_hint("connect to another node")
-        })
+/// One request's interest in the notifications for its keys.
+struct WaitingWatch<'a> {
+    registry: &'a WatchRegistry,
+    watched: (BucketId, KeySelector),
+    notification: Arc<Notify>,
+}
+
+impl Drop for WaitingWatch<'_> {
+    fn drop(&mut self) {
+        let mut waiting = self.registry.waiting.lock();
+        if let Some((notification, count @ 2..)) = waiting.remove(&self.watched) {
+            waiting.insert(self.watched.clone(), (notification, count - 1));
+        }
     }
 }
 
@@ -99,16 +108,16 @@ impl NodeService {
         self: &Arc<Self>,
         request: PollRequest,
     ) -> Result<PollResponse, ErrorResponse> {
-        let _permit = self.watches.permit()?;
         let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.changes.wait_ms.into()));
         let mut reader = ChangeLogReader::new(self, request)?;
-        let waiting = self.watches.notification(reader.watched());
+        let waiting = self.watches.subscribe(reader.watched());
         let mut linger = LINGER;
         loop {
             // Register before reading, so that no later notification is missed.
-            let mut notified = std::pin::pin!(waiting.notified());
+            let mut notified = std::pin::pin!(waiting.notification.notified());
             let is_last = Instant::now() >= deadline;
-            let polled = reader.read(is_last.then_some(notified.as_mut())).await?;
+            // The state of a read is boxed, so that a waiting watch does not hold it.
+            let polled = Box::pin(reader.read(is_last.then_some(notified.as_mut()))).await?;
             let is_over = is_last || polled.is_complete && Instant::now() >= deadline;
             if is_over || polled.changes.change_logs.values().flatten().any(|excerpt| !excerpt.is_idle()) {
                 return Ok(polled);
@@ -134,6 +143,8 @@ impl NodeService {
                 Some(Err(_elapsed)) => linger = LINGER,
                 None => return Ok(polled),
             }
+            let _turn = self.watches.wakeups.acquire().await;
+            yield_now().await;
         }
     }
 }

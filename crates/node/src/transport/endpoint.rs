@@ -19,6 +19,7 @@ use rand::rngs::StdRng;
 use crate::context::NodeContext;
 use crate::counters::RejectionCounters;
 use crate::environment::{Environment, SimulatedProcessor, SocketFactory, WallClock};
+use crate::gate::CLIENT_WINDOW_BYTES;
 use crate::tracer::MessageTap;
 use crate::transport::mismatches::RecentMismatches;
 
@@ -30,8 +31,6 @@ const GOSSIP_SEGMENTS_MAX: usize = 10;
 /// With this many open connections, further clients may delay their ACKs; see [`Endpoint::accept`].
 const MANY_CONNECTIONS: usize = 32;
 
-/// The most bytes of one client's requests that QUIC buffers until the node reads them.
-pub(crate) const CLIENT_WINDOW_BYTES: u32 = 256 << 10;
 /// The number of streams that a client may open, and a peer until it is authenticated.
 const CLIENT_STREAMS_MAX: u8 = 8;
 /// The number of streams that a peer may open. Each has QUIC's default window of 1.25 MB, but most of them are for small

@@ -1,5 +1,5 @@
 //! The requests that have arrived on one stream and wait to be served. The inbox keeps reading while earlier requests
-//! are served, so that admission control knows how long each request has waited.
+//! are served, so that the gate knows how long each request has waited.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use chinwag_protocol::frame::{Arrival, Frame, FrameError, FrameReader};
 use chinwag_protocol::memory::{MemoryCharge, WAIT_MAX};
+use chinwag_protocol::stall::UNREAD_MAX;
 use chinwag_protocol::wire::Response;
 use tokio::time::{Instant, timeout};
 
-use super::admission::AdmissionControl;
-use super::endpoint::{CLIENT_WINDOW_BYTES, allow_extra_bytes};
+use super::endpoint::allow_extra_bytes;
+use crate::gate::CLIENT_WINDOW_BYTES;
 use crate::reply::ResponseStream;
 
 /// The most bytes that an inbox reads ahead. QUIC buffers fewer, so most of a backlog is visible.
@@ -25,6 +26,8 @@ pub(super) const CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct ReceivedRequest {
     pub(crate) frame: Frame,
     pub(crate) arrived_at: Instant,
+    /// Whether the request may have waited for an unknown time before `arrived_at`, because its stream was left unread.
+    pub(crate) was_unread: bool,
     /// The memory of a large client request, which was reserved before its body was read.
     pub(super) memory: Option<MemoryCharge>,
 }
@@ -48,32 +51,34 @@ struct LargeRequest {
 pub(super) struct Inbox<'a> {
     reader: &'a mut FrameReader,
     stream: &'a ResponseStream,
-    /// `None` for a peer. Its requests belong to client requests that were already admitted, so making them wait for
-    /// memory could deadlock.
-    admission: Option<&'a AdmissionControl>,
+    /// A peer's requests belong to client requests that were already admitted, so making them wait for memory could
+    /// deadlock.
+    is_peer: bool,
     requests: VecDeque<ReceivedRequest>,
     bytes: usize,
     /// Covers the requests that were read ahead.
     memory: MemoryCharge,
     large: Option<LargeRequest>,
+    /// The instant at which the inbox has stopped reading for lack of memory.
+    paused_at: Option<Instant>,
+    /// The end of the last long pause. The requests that waited in QUIC's buffers arrive soon after it.
+    resumed_at: Option<Instant>,
     has_ended: bool,
 }
 
 impl<'a> Inbox<'a> {
-    pub(super) fn new(
-        reader: &'a mut FrameReader,
-        stream: &'a ResponseStream,
-        admission: Option<&'a AdmissionControl>,
-    ) -> Self {
+    pub(super) fn new(reader: &'a mut FrameReader, stream: &'a ResponseStream, is_peer: bool) -> Self {
         let memory = stream.memory.charge(0);
         Self {
             reader,
             stream,
-            admission,
+            is_peer,
             requests: VecDeque::new(),
             bytes: 0,
             memory,
             large: None,
+            paused_at: None,
+            resumed_at: None,
             has_ended: false,
         }
     }
@@ -114,6 +119,7 @@ impl<'a> Inbox<'a> {
         while self.may_read() && self.bytes < READ_AHEAD_BYTES_MAX && self.memory.try_set(self.bytes) {
             self.receive().await;
         }
+        self.paused_at.get_or_insert_with(Instant::now);
         pending().await
     }
 
@@ -122,6 +128,9 @@ impl<'a> Inbox<'a> {
     }
 
     async fn receive(&mut self) {
+        if self.paused_at.take().is_some_and(|paused_at| paused_at.elapsed() > UNREAD_MAX) {
+            self.resumed_at = Some(Instant::now());
+        }
         match self.reader.next_arrival().await {
             Ok(Some(arrival)) => return self.record(arrival, Instant::now()),
             Ok(None) => {}
@@ -148,12 +157,14 @@ impl<'a> Inbox<'a> {
             Arrival::Frame(frame) => {
                 let memory =
                     self.large.take_if(|large| large.call == frame.call).and_then(|large| large.memory);
-                let request = ReceivedRequest { frame, arrived_at, memory };
+                let was_unread =
+                    self.resumed_at.is_some_and(|resumed_at| arrived_at < resumed_at + UNREAD_MAX);
+                let request = ReceivedRequest { frame, arrived_at, was_unread, memory };
                 self.bytes += request.size();
                 self.requests.push_back(request);
             }
             Arrival::Announced { call, length } => {
-                let needs_memory = self.admission.is_some() && length > CLIENT_WINDOW_BYTES as usize;
+                let needs_memory = !self.is_peer && length > CLIENT_WINDOW_BYTES as usize;
                 self.large = needs_memory.then_some(LargeRequest { call, length, memory: None });
             }
             Arrival::Cancelled(call) => drop(self.large.take_if(|large| large.call == call)),
@@ -162,14 +173,17 @@ impl<'a> Inbox<'a> {
 
     /// Reserves the memory of the large request, or rejects that request without storing its body.
     async fn reserve_large(&mut self) {
-        let Some((admission, large)) = self.admission.zip(self.large.take()) else { return };
-        if let Some(memory) = admission.reserve(&self.stream.memory, large.length, || WAIT_MAX).await {
+        let Some(large) = self.large.take() else { return };
+        let ResponseStream { gate, memory, .. } = self.stream;
+        let now = Instant::now();
+        self.paused_at.get_or_insert(now);
+        if let Some(memory) = gate.reserve(memory, large.length, now + WAIT_MAX).await {
             allow_extra_bytes(&self.stream.connection, large.length);
             self.large = Some(LargeRequest { memory: Some(memory), ..large });
         } else {
             self.reader.discard_announced();
             self.stream.frames.wait_for_capacity().await;
-            self.stream.send_error(large.call, &Response::Error(admission.reject_for_memory()));
+            self.stream.send_error(large.call, &Response::Error(gate.reject_for_memory()));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The server side of the data endpoint: accepts connections, distinguishes peers from clients, and passes
-//! their requests to a [`StreamService`]. It applies backpressure per stream, and authorization and
-//! admission control to clients.
+//! their requests to a [`StreamService`]. It applies backpressure per stream, and authorizes
+//! the requests of clients and reserves their memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,21 +10,22 @@ use std::vec::Drain;
 use bytes::Bytes;
 use chinwag_protocol::auth::{Authorizer, Principal};
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender, GOODBYE, framed};
-use chinwag_protocol::memory::{MemoryAccount, MemoryCharge};
+use chinwag_protocol::memory::{MemoryAccount, MemoryCharge, WAIT_MAX};
 use chinwag_protocol::protocol_level;
+use chinwag_protocol::stall::StallDetector;
 use chinwag_protocol::tls::{CLOSE_INVALIDATED, RemoteParty, reject_connection};
 use chinwag_protocol::wire::{ErrorResponse, Request};
-use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
-use crate::reply::{ReadRepeater, RepeatableRead, ReplyBatch, ReplyHandle, ResponseStream};
+use crate::gate::{Deadline, Gate, TimeSlice};
+use crate::reply::{ClientReply, ReadRepeater, ReplyBatch, ResponseStream};
 use crate::tracer::MessageTap;
-use crate::transport::admission::{AdmissionControl, QueuePosition, memory_wait};
 use crate::transport::endpoint::{Endpoint, apply_peer_limits};
 use crate::transport::inbox::{CLIENT_STALL_TIMEOUT, Inbox, ReceivedRequest};
 
@@ -55,11 +56,12 @@ pub(crate) trait StreamService: ReadRepeater + 'static {
         self: &Arc<Self>,
         batch: Drain<'_, ReceivedRequest>,
         replies: ReplyBatch<'_>,
+        slice: &mut TimeSlice,
     ) -> impl Future<Output = Option<()>> + Send;
-    /// Dispatches a client request. The response goes to `reply`, immediately or later.
-    fn dispatch_client_request(self: &Arc<Self>, request: Request, arrived_at: Instant, reply: ReplyHandle);
-    /// Rejects a client request that was not authorized or not admitted. The request had no effect.
-    fn reject_client_request(&self, request: &Request, reply: ReplyHandle, error: ErrorResponse);
+    /// Passes a client's request to the gate. The response goes to `reply`, immediately or later.
+    fn submit_client_request(&self, request: Request, reply: ClientReply);
+    /// Rejects a client's request before it has reached the gate's queue.
+    fn reject_client_request(&self, request: &Request, reply: ClientReply, error: ErrorResponse);
     /// Serves a peer's stream that began with [`OPENING_CALL`] until it ends. Returns `None` on a protocol error,
     /// which closes the connection.
     fn serve_exchange(
@@ -124,14 +126,12 @@ pub(crate) async fn accept_loop<F, H>(
 pub(crate) struct ServerContext {
     /// Runs the tasks of streams and exchanges.
     pub(crate) tasks: TaskGroup,
-    /// Tracks the requests in flight.
-    pub(crate) request_tasks: TaskGroup,
     /// The high-water marks of the node's queues.
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// Authenticates clients.
     pub(crate) authorizer: Authorizer,
-    /// Admission control for client requests.
-    pub(crate) admission: Arc<AdmissionControl>,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) stalls: Arc<StallDetector>,
     /// Once cancelled, no more requests are read. Responses are still written.
     pub(crate) closing: CancellationToken,
     /// Once cancelled, requests are dropped without a response.
@@ -167,7 +167,7 @@ pub(crate) async fn serve_connection<S: StreamService>(
             .reject_unidentified(remote, "the certificate does not have exactly one common name")
             .with_hint("issue a certificate with the credential's name as its common name (CN)")),
     };
-    match principal.and_then(|principal| Ok((principal, context.admission.admit_connection()?))) {
+    match principal.and_then(|principal| Ok((principal, context.gate.admit_connection()?))) {
         Ok((principal, _permit)) => tokio::select! {
             biased;
             error = principal.invalidated() => connection.close(CLOSE_INVALIDATED, error.message.as_bytes()),
@@ -190,7 +190,7 @@ async fn serve_streams<S: StreamService>(
     let is_peer = matches!(requester, Requester::Peer);
     let message_tap = context.message_tap.as_ref().filter(|_| is_peer);
     let protocol = if is_peer { "peer" } else { "quic" };
-    let memory = context.admission.memory.open_account(protocol, connection.remote_address().ip().into());
+    let memory = context.gate.memory.open_account(protocol, connection.remote_address().ip().into());
     while let Ok((send, recv)) = connection.accept_bi().await {
         let tap = message_tap.map(|tap| tap.on_stream(connection, send.id()));
         let (reader, writer, writing) = framed(connection, send, recv, tap);
@@ -240,6 +240,8 @@ async fn serve_stream<S: StreamService>(
         connection,
         frames: writer,
         memory,
+        gate: context.gate.clone(),
+        forwarded_puts: TaskTracker::new(),
         repeater: Arc::<S>::downgrade(&service),
         queues,
         rejections,
@@ -275,6 +277,8 @@ async fn close_gracefully(
 ) {
     let all = REQUESTS_PER_STREAM_MAX.try_into().expect("the request limit fits in 32 bits");
     stop.run_until_cancelled(permits.acquire_many(all)).await;
+    stream.forwarded_puts.close();
+    stop.run_until_cancelled(stream.forwarded_puts.wait()).await;
     let goodbye = async {
         // The goodbye must not overtake a large response.
         stream.frames.wait_until_empty().await;
@@ -296,25 +300,26 @@ async fn read_requests<S: StreamService>(
     reader: &mut FrameReader,
     stream: &Arc<ResponseStream>,
     permits: &Arc<Semaphore>,
-    ServerContext { request_tasks, admission, .. }: &ServerContext,
+    ServerContext { stalls, .. }: &ServerContext,
 ) -> Option<Bytes> {
-    let mut inbox =
-        Inbox::new(reader, stream, matches!(requester, Requester::Client(_)).then_some(admission));
+    let mut inbox = Inbox::new(reader, stream, matches!(requester, Requester::Peer));
     if let Frame { call: OPENING_CALL, body } = inbox.peek().await? {
         return Some(body.clone());
     }
     let mut batch = Vec::new();
+    let mut slice = TimeSlice::begin();
     loop {
         inbox.take_batch(permits.available_permits().clamp(1, BATCH_MAX), &mut batch);
+        let has_more = batch.len() == BATCH_MAX;
         let dispatch = async {
             let acquired = permits.clone().acquire_many_owned(batch.len().try_into().ok()?).await.ok()?;
             stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());
             stream.update_round_trip();
-            let replies = ReplyBatch::new(stream, acquired, request_tasks);
+            let replies = ReplyBatch::new(stream, acquired);
             match requester {
-                Requester::Peer => service.dispatch_peer_batch(batch.drain(..), replies).await,
+                Requester::Peer => service.dispatch_peer_batch(batch.drain(..), replies, &mut slice).await,
                 Requester::Client(principal) => {
-                    admit_client_requests(service, principal, batch.drain(..), replies, admission).await
+                    submit_client_requests(&**service, principal, batch.drain(..), replies, stalls).await
                 }
             }
         };
@@ -324,44 +329,40 @@ async fn read_requests<S: StreamService>(
             never = inbox.read_ahead() => match never {},
         }
         inbox.peek().await?;
+        if !has_more {
+            slice = TimeSlice::begin();
+        }
     }
 }
 
-/// Dispatches the authorized requests of a batch for which the node has time and memory, and rejects the others.
-/// Returns `None` if a request is malformed.
-async fn admit_client_requests<S: StreamService>(
-    service: &Arc<S>,
+/// Submits the authorized requests of a batch for which the node has memory, and rejects the others. Returns `None` if a
+/// request is malformed.
+async fn submit_client_requests(
+    service: &impl StreamService,
     principal: &Principal,
     batch: Drain<'_, ReceivedRequest>,
     mut replies: ReplyBatch<'_>,
-    admission: &AdmissionControl,
+    stalls: &StallDetector,
 ) -> Option<()> {
     replies.wait_for_capacity().await;
-    let now = Instant::now();
-    let mut admitted = Vec::with_capacity(batch.len());
-    for received in batch {
-        let mut request: Request = replies.decode(&received.frame.body)?;
-        let position = QueuePosition::new(now - received.arrived_at, admitted.len());
-        let timeout_ms = request.timeout_ms_mut().copied();
-        match principal.authorize(&request).and_then(|()| admission.check_backlog(timeout_ms, position)) {
-            Ok(()) => admitted.push((request, received)),
-            Err(error) => service.reject_client_request(&request, replies.defer(received.frame.call), error),
+    for ReceivedRequest { frame, arrived_at, was_unread, mut memory } in batch {
+        let request: Request = replies.decode(&frame.body)?;
+        let deadline = Deadline::new(arrived_at, request.timeout_ms());
+        let mut admitted = principal.authorize(&request);
+        if was_unread {
+            admitted = admitted.and_then(|()| stalls.check_unread(request.write_scope()));
         }
-    }
-    let mut simulated_service = admission.simulate_service(admitted.len());
-    for (mut request, ReceivedRequest { frame, arrived_at, mut memory }) in admitted {
-        simulated_service.next().await;
-        if memory.is_none() {
-            let max_wait = || memory_wait(&mut request, arrived_at);
-            memory = reserve_memory(admission, replies.stream, frame.body.len(), max_wait).await;
+        if admitted.is_ok() && memory.is_none() {
+            memory = reserve_memory(replies.stream, &request, frame.body.len(), deadline).await;
+            admitted = memory.as_ref().map(drop).ok_or_else(|| replies.stream.gate.reject_for_memory());
         }
-        let mut reply = replies.defer(frame.call);
-        if memory.is_some() {
-            reply.memory = memory;
-            reply.read = request.is_read().then_some(RepeatableRead { body: frame.body, arrived_at });
-            service.dispatch_client_request(request, arrived_at, reply);
-        } else {
-            service.reject_client_request(&request, reply, admission.reject_for_memory());
+        let mut reply = replies.defer(frame.call, deadline, memory);
+        match admitted {
+            Ok(()) => {
+                reply.read = request.is_read().then_some(frame.body);
+                service.submit_client_request(request, ClientReply::Stream(reply));
+            }
+            Err(error) => service.reject_client_request(&request, ClientReply::Stream(reply), error),
         }
     }
     Some(())
@@ -369,17 +370,23 @@ async fn admit_client_requests<S: StreamService>(
 
 /// Reserves the memory for a request of `length` bytes and, if possible, for a response like the stream's last one.
 async fn reserve_memory(
-    admission: &AdmissionControl,
-    stream: &ResponseStream,
+    ResponseStream { gate, memory, last_response_bytes, .. }: &ResponseStream,
+    request: &Request,
     length: usize,
-    mut max_wait: impl FnMut() -> Duration,
+    deadline: Deadline,
 ) -> Option<MemoryCharge> {
-    let estimate = stream.last_response_bytes.load(Ordering::Relaxed);
+    let until = memory_deadline(request, deadline);
+    let estimate = last_response_bytes.load(Ordering::Relaxed);
     if estimate > length
         && let Some(memory) =
-            admission.reserve(&stream.memory, estimate, || max_wait().min(ESTIMATE_WAIT_MAX)).await
+            gate.reserve(memory, estimate, until.min(Instant::now() + ESTIMATE_WAIT_MAX)).await
     {
         return Some(memory);
     }
-    admission.reserve(&stream.memory, length, max_wait).await
+    gate.reserve(memory, length, until).await
+}
+
+/// Returns the instant until which `request` may wait for memory.
+pub(crate) fn memory_deadline(request: &Request, deadline: Deadline) -> Instant {
+    if request.timeout_ms().is_some() { deadline.latest_start() } else { deadline.arrived_at + WAIT_MAX }
 }

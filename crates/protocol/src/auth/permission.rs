@@ -124,6 +124,11 @@ impl Request {
             Self::Compare(compare) => {
                 ("watch", Permission::keys(Read, &compare.page.coverage.bucket, &compare.page.prefix))
             }
+            // No bucket has the name `*`, so only a grant on all buckets confers that permission.
+            Self::HotKeys { bucket } => (
+                "hot-keys",
+                Permission::Keys { level: Read, bucket: bucket.as_deref().unwrap_or("*"), prefix: &[] },
+            ),
             Self::Members => ("members", Authenticated),
             Self::Ring { .. } => ("ring", Authenticated),
             Self::Zones => ("zones", Authenticated),

@@ -16,10 +16,14 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The threads of a node's gateway, each with its own tokio runtime. The threads exit when this value is dropped.
 #[derive(Debug)]
-pub struct GatewayThreads(pub(super) Vec<RuntimeThread>);
+pub struct GatewayThreads {
+    pub(super) threads: Vec<RuntimeThread>,
+    /// Watches these threads, and the node's thread.
+    pub(super) stalls: Arc<StallDetector>,
+}
 
 impl GatewayThreads {
-    /// Starts `count` threads, which the node's detector `stalls` watches. The default is half of the available cores,
+    /// Starts `count` threads, in front of the node whose detector is `node_stalls`. The default is half of the available cores,
     /// and at most 4, but none with one or two cores. Without threads, the node's thread serves the connections. `release_memory` makes the allocator
     /// return the calling thread's free memory.
     ///
@@ -27,9 +31,10 @@ impl GatewayThreads {
     /// Returns the operating system's error if a runtime or a thread cannot be created.
     pub fn start(
         count: Option<usize>,
-        stalls: &Arc<StallDetector>,
+        node_stalls: Arc<StallDetector>,
         release_memory: fn(),
     ) -> io::Result<Self> {
+        let stalls = Arc::new(StallDetector::in_front_of(node_stalls));
         let mut threads = Vec::new();
         for _ in 0..count.unwrap_or_else(default_count) {
             let idle_timer = Arc::<IdleTimer>::default();
@@ -44,7 +49,7 @@ impl GatewayThreads {
             });
             threads.push(RuntimeThread::start("chinwag-gateway", runtime)?);
         }
-        Ok(Self(threads))
+        Ok(Self { threads, stalls })
     }
 }
 

@@ -5,6 +5,7 @@ mod copies;
 mod distant_node;
 mod forwarding;
 mod other_clusters;
+mod overload;
 mod queues;
 mod reordering;
 mod slow_links;

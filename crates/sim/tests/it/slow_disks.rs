@@ -10,7 +10,7 @@ use chinwag_node::membership::Partitions;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{RestartableCluster, until, without_delete_retention};
+use crate::support::{RestartableCluster, metric, until, without_delete_retention};
 
 const READ_WAIT: &str = "chinwag_storage_read_wait_milliseconds_total";
 const WAITING: &str = "chinwag_storage_waiting_requests";
@@ -47,10 +47,6 @@ fn slow_down(cluster: &mut RestartableCluster, names: &str, millis: u64) {
 /// Returns a client of the bucket `lww` whose requests reach `a` at once.
 fn local_client(cluster: &RestartableCluster) -> Client {
     Client::in_process(cluster.nodes.node("a").unwrap().request_queue()).bucket("lww")
-}
-
-async fn metric(client: &Client, name: &str) -> u64 {
-    client.metrics().await.unwrap().iter().find(|metric| metric.name == name).unwrap().samples[0].value
 }
 
 fn keys(count: usize) -> impl Iterator<Item = String> {

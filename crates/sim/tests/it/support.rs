@@ -229,6 +229,11 @@ pub(crate) async fn until_converged(nodes: &[&TestNode]) {
     until("the ring is settled", || nodes.iter().all(is_stable)).await;
 }
 
+/// Returns the first sample of a metric of the client's contact node.
+pub(crate) async fn metric(client: &Client, name: &str) -> u64 {
+    client.metrics().await.unwrap().iter().find(|metric| metric.name == name).unwrap().samples[0].value
+}
+
 pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
     poll_until(what, async || condition()).await;
 }

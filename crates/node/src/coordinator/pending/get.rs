@@ -40,8 +40,8 @@ pub(in crate::coordinator) struct PendingGet<A> {
     pub(in crate::coordinator) purpose: ReadPurpose,
     /// The estimated round-trip time to the client.
     pub(in crate::coordinator) client_round_trip: Duration,
-    /// How long the get waited in this node before its timeout was shortened by that time.
-    pub(in crate::coordinator) queue_time: Duration,
+    /// The instant at which the get arrived at this node.
+    began: Instant,
     pub(in crate::coordinator) spares: SpareReplicas,
     read_repair: ReadRepair,
     /// The state that a blocking read repair writes, and the primaries to which it is sent.
@@ -54,6 +54,7 @@ impl<A> PendingGet<A> {
     /// Creates a get that responds once `requirement` is met.
     pub(in crate::coordinator) fn new(
         client: WaitingClient<A>,
+        began: Instant,
         requirement: QuorumRequirement,
         read_repair: ReadRepair,
         session: Option<Box<SessionRead>>,
@@ -64,7 +65,7 @@ impl<A> PendingGet<A> {
             session,
             purpose: ReadPurpose::Get,
             client_round_trip: Duration::ZERO,
-            queue_time: Duration::ZERO,
+            began,
             spares: SpareReplicas::default(),
             read_repair,
             repaired: None,
@@ -288,7 +289,7 @@ impl<A> PendingGet<A> {
         let read = SuspectRead {
             bucket: location.bucket.clone(),
             level,
-            began: deadline - Duration::from_millis(self.client.options.timeout_ms.into()) - self.queue_time,
+            began: self.began,
             client_round_trip: self.client_round_trip,
             primaries,
             has_all_primaries,

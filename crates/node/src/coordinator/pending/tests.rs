@@ -79,6 +79,7 @@ impl Fixture {
         Self::begin(|view| {
             RequestKind::Get(PendingGet::new(
                 client,
+                Instant::now(),
                 any_replicas(view, needed),
                 ReadRepair::Background,
                 None,
@@ -93,7 +94,7 @@ impl Fixture {
             let policy = ReadPolicy { fanout: ReadFanout::Nearest, ..ReadPolicy::DEFAULT };
             let requirement = any_replicas(view, needed);
             let (first, spares) = fan_out(&policy, ReadPurpose::Get, &requirement, primaries, |_| ());
-            let mut get = PendingGet::new(client, requirement, ReadRepair::Background, None);
+            let mut get = PendingGet::new(client, Instant::now(), requirement, ReadRepair::Background, None);
             get.spares = spares;
             (RequestKind::Get(get), first)
         })
@@ -225,7 +226,13 @@ async fn late_responses_determine_staleness_without_changing_the_result() {
             allow_fallbacks: true,
         };
         let mut get = Fixture::begin(|view| {
-            RequestKind::Get(PendingGet::new(client, any_replicas(view, 1), ReadRepair::Off, None))
+            RequestKind::Get(PendingGet::new(
+                client,
+                Instant::now(),
+                any_replicas(view, 1),
+                ReadRepair::Off,
+                None,
+            ))
         });
         get.respond(0, holds(2));
         tokio::time::advance(Duration::from_millis(10)).await;
@@ -400,7 +407,13 @@ fn no_request_starts_after_close() {
     get.respond(0, Ok(ReplicaResponse::State(state(1))));
     assert!(get.take_actions().is_empty());
     let client = WaitingClient { responder: Some(()), options: OPTIONS, allow_fallbacks: false };
-    let kind = RequestKind::Get(PendingGet::new(client, any_replicas(&get.view, 1), ReadRepair::Off, None));
+    let kind = RequestKind::Get(PendingGet::new(
+        client,
+        Instant::now(),
+        any_replicas(&get.view, 1),
+        ReadRepair::Off,
+        None,
+    ));
     let location = get.view.locate(None, &Bytes::from_static(b"key")).unwrap();
     let request =
         CoordinatedRequest { location, view: get.view.clone(), trace: None, deadline: get.begun, kind };

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::minimum::ReportedVersions;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ChangeLogScan, ScanRequest, ScanResponse};
-use crate::coordinator::deadline;
+use crate::gate::Deadline;
 use crate::key_location::KeyLocation;
 use crate::service::NodeService;
 use crate::service::coverage::{CoverageResult, ScanResult, placements};
@@ -39,15 +39,17 @@ impl NodeService {
     pub(in crate::service) async fn compare(
         &self,
         request: CompareRequest,
+        deadline: Deadline,
     ) -> Result<CompareResponse, ErrorResponse> {
         let result = self.plan_coverage(&request.page.coverage, None)?;
         if result.bucket.kind.has_registers() {
-            return self.list(request.page).await?.try_into();
+            return self.list(request.page, deadline).await?.try_into();
         }
         let participants =
             result.responses.keys().copied().filter(|it| request.offsets.contains_key(&it.0)).collect();
-        let deadline = deadline(request.page.coverage.timeout_ms);
-        Comparison { node: self, request: &request, result, participants, deadline }.run().await
+        Comparison { node: self, request: &request, result, participants, deadline: deadline.end() }
+            .run()
+            .await
     }
 }
 

@@ -96,6 +96,7 @@ impl SwarmFeature {
             | Request::Status
             | Request::QuickStatus
             | Request::Links
+            | Request::HotKeys { .. }
             | Request::Upgrade
             | Request::Buckets
             | Request::SetBucket(_)

@@ -100,18 +100,17 @@ fn a_node_is_a_single_server_queue() {
         saturated.operations as f64,
     );
 
-    let median = |pattern| {
-        reads(6, 1, &format!("rate = 1500, keys = 'uniform', pattern = '{pattern}'"))
+    let latency = |pattern| {
+        reads(6, 1, &format!("rate = 1500, keys = 'uniform', pattern = '{pattern}', timeout = '5s'"))
             .latency
             .all
-            .p50_ms
-            .unwrap()
     };
     let case = "1,500 requests a second, spread over six such nodes: two service times, and short queues";
-    table.row("latency.all.p50_ms", case, Between(2.0, 4.0), median("different_lists"));
+    table.row("latency.all.p50_ms", case, Between(2.0, 4.0), latency("different_lists").p50_ms.unwrap());
+    // Unlike the median, the mean does not depend on the order in which the node serves the keys.
     let case =
         "The same requests for the keys of one node, whose backlog grows by 0.5 s in the 1 s of the run";
-    table.row("latency.all.p50_ms", case, WithinPercent(250.0, 30.0), median("same_list"));
+    table.row("latency.all.mean_ms", case, WithinPercent(250.0, 30.0), latency("same_list").mean_ms.unwrap());
     table.verify("service time");
 }
 

@@ -57,7 +57,13 @@ fn get_that_has_responded_retries_no_more() {
 fn get_that_needs_repair() -> (Fixture, GetOutcome<()>) {
     let client = WaitingClient::new((), OPTIONS, true);
     let mut get = Fixture::begin(|view| {
-        RequestKind::Get(PendingGet::new(client, any_replicas(view, 2), ReadRepair::Blocking, None))
+        RequestKind::Get(PendingGet::new(
+            client,
+            Instant::now(),
+            any_replicas(view, 2),
+            ReadRepair::Blocking,
+            None,
+        ))
     });
     get.respond(0, has(1));
     get.respond(1, Ok(ReplicaResponse::State(Arc::default())));

@@ -1,0 +1,339 @@
+"""The parts that overload real nodes: with too many requests, one hot key, one busy thread or many watches.
+
+The parts `sweep` and `resend` limit each node's CPU time with a cgroup, and need root and the cpu controller of cgroups
+version 1. The part `sweep` needs matplotlib, and writes overload.svg to the current directory.
+"""
+
+import argparse
+import asyncio
+import itertools
+import json
+import random
+import struct
+import subprocess
+import time
+import urllib.request
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from figures import report
+from nodes import MIB, ScaleCluster
+from resp.servers import Connection
+
+CPU_CGROUPS = Path("/sys/fs/cgroup/cpu")
+SECONDS = 8
+# A client gives up after this long, so a later success does not count.
+TIMEOUT_SECONDS = 5
+LOAD_FACTORS = [0.5, 1, 2, 5, 10]
+KEYS = 10_000
+WATCHES = 10_000
+# For each protocol and build, the offered and the successful requests per second.
+CURVES: dict[str, dict[str, list[tuple[float, float]]]] = defaultdict(dict)
+
+
+def limit_cpu(cluster: ScaleCluster, cleanup: ExitStack, cores: float) -> None:
+    for pid in cluster.pids:
+        cgroup = CPU_CGROUPS / f"chinwag-{pid}"
+        cgroup.mkdir()
+        cleanup.callback(cgroup.rmdir)
+        (cgroup / "cpu.cfs_quota_us").write_text(str(round(cores * 100_000)))
+        (cgroup / "cgroup.procs").write_text(str(pid))
+        cleanup.callback((CPU_CGROUPS / "cgroup.procs").write_text, str(pid))
+
+
+class Client(asyncio.Protocol):
+    """One connection, whose replies come in the order of its requests."""
+
+    def __init__(self, request: Callable[[], bytes], outcomes: Counter[str], depth: int) -> None:
+        self.request = request
+        self.outcomes = outcomes
+        self.depth = depth
+        self.sent_at: deque[float] = deque()
+        self.unparsed = b""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:
+        self.transport = transport
+
+    def send(self, count: int) -> None:
+        self.sent_at.extend([time.monotonic()] * count)
+        self.transport.write(b"".join(self.request() for _ in range(count)))
+
+    def data_received(self, data: bytes) -> None:
+        *lines, self.unparsed = (self.unparsed + data).split(b"\r\n")
+        for outcome in filter(None, map(outcome_of, lines)):
+            is_late = time.monotonic() - self.sent_at.popleft() > TIMEOUT_SECONDS
+            self.outcomes["unknown" if is_late else outcome] += 1
+        if not self.sent_at:
+            self.send(self.depth)
+
+
+def outcome_of(line: bytes) -> str | None:
+    """Returns the outcome that a Redis reply or an HTTP status line reports."""
+    if line.startswith((b":", b"+")) or b"HTTP/1.1 2" in line:
+        return "ok"
+    if line.startswith(b"-TRYAGAIN") or b"HTTP/1.1 503" in line:
+        return "rejected"
+    return "unknown" if line.startswith(b"-") or b"HTTP/1.1 " in line else None
+
+
+async def connect(
+    ports: Sequence[int], count: int, request: Callable[[], bytes], outcomes: Counter[str], depth: int = 0
+) -> list[Client]:
+    """Opens `count` connections. Each sends `depth` requests, and as many again once it has all their replies."""
+    clients = [Client(request, outcomes, depth) for _ in range(count)]
+    for client, port in zip(clients, itertools.cycle(ports)):
+        await asyncio.get_running_loop().create_connection(lambda client=client: client, "127.0.0.1", port)
+    for client in clients:
+        client.send(depth)
+    return clients
+
+
+async def finish(clients: Sequence[Client]) -> None:
+    """Waits for the outstanding replies, and closes the connections."""
+    for client in clients:
+        client.depth = 0
+    while any(client.sent_at and not client.transport.is_closing() for client in clients):
+        await asyncio.sleep(0.05)
+    for client in clients:
+        client.transport.close()
+
+
+async def closed_loop(
+    ports: Sequence[int], count: int, depth: int, request: Callable[[], bytes]
+) -> tuple[Counter, Counter]:
+    """Returns the outcomes of the measured seconds, and those of all requests."""
+    outcomes: Counter[str] = Counter()
+    clients = await connect(ports, count, request, outcomes, depth)
+    await asyncio.sleep(2)
+    before = outcomes.copy()
+    await asyncio.sleep(SECONDS)
+    measured = outcomes - before
+    await finish(clients)
+    return measured, outcomes
+
+
+async def open_loop(ports: Sequence[int], count: int, depth: int, request: Callable[[], bytes], rate: float) -> float:
+    """Returns the successes per second. A request fails in the client if its connection has `depth` in flight."""
+    outcomes: Counter[str] = Counter()
+    clients = await connect(ports, count, request, outcomes)
+    next_client = itertools.cycle(clients)
+    began, offered = time.monotonic(), 0
+    while (elapsed := time.monotonic() - began) < SECONDS:
+        for client in itertools.islice(next_client, due := int(elapsed * rate) - offered):
+            if len(client.sent_at) < depth:
+                client.send(1)
+        offered += due
+        await asyncio.sleep(0.005)
+    successes = outcomes["ok"]
+    await finish(clients)
+    return successes / SECONDS
+
+
+def increment(prefix: str = "counter") -> bytes:
+    return b"INCR %s:%d\r\n" % (prefix.encode(), random.randrange(KEYS))
+
+
+def http_put() -> bytes:
+    return b"PUT /v1/buckets/lww/keys/%d HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 1\r\n\r\n1" % random.randrange(
+        KEYS
+    )
+
+
+def resp_ports(cluster: ScaleCluster) -> list[int]:
+    return [node.resp_port for node in cluster.nodes.values()]
+
+
+def bench(cluster: ScaleCluster, flags: str) -> dict:
+    """Runs `cluster bench`, and returns the sums of its gets and puts."""
+    command = f"cluster bench --json --bucket lww --records 100 --duration {SECONDS}s --connect {cluster.first.address}"
+    result = json.loads(cluster.run(f"{command} {flags}"))
+    return {field: result["get"][field] + result["put"][field] for field in ("succeeded", "failed", "per_second")}
+
+
+def sweep(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Offers half to ten times the capacity over each protocol, to nodes that have a twentieth of a core each."""
+    cluster = ScaleCluster(options.binary, cleanup)
+    limit_cpu(cluster, cleanup, 0.05)
+    http_ports = [int(node.http_address.partition(":")[2]) for node in cluster.nodes.values()]
+
+    def capacity_of(ports: Sequence[int], request: Callable[[], bytes]) -> float:
+        return asyncio.run(closed_loop(ports, 900, 1, request))[0]["ok"] / SECONDS
+
+    protocols = {
+        "QUIC": (
+            lambda: bench(cluster, "--clients 900")["per_second"],
+            lambda rate: bench(cluster, f"--rate {rate:.0f} --connections 16")["per_second"],
+        ),
+        "HTTP": (
+            lambda: capacity_of(http_ports, http_put),
+            lambda rate: asyncio.run(open_loop(http_ports, 9000, 1, http_put, rate)),
+        ),
+        "Redis protocol": (
+            lambda: capacity_of(resp_ports(cluster), increment),
+            lambda rate: asyncio.run(open_loop(resp_ports(cluster), 90, 100, increment, rate)),
+        ),
+    }
+    for protocol, (measure_capacity, successes_at) in protocols.items():
+        # Both builds get the same loads.
+        earlier = next(iter(CURVES[protocol].values()), None)
+        capacity = earlier[LOAD_FACTORS.index(1)][0] if earlier else measure_capacity()
+        curve = CURVES[protocol][options.binary.name] = []
+        for factor in LOAD_FACTORS:
+            curve.append((factor * capacity, successes_at(factor * capacity)))
+            report(
+                f"{protocol}: successes at {factor} times the capacity, to the capacity",
+                curve[-1][1],
+                capacity,
+                "/s",
+                None,
+            )
+            cluster.wait_until_compacted()
+    draw_curves()
+
+
+def draw_curves() -> None:
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(10, 3.2), layout="constrained")
+    for axes, (protocol, curves) in zip(figure.subplots(1, len(CURVES)), CURVES.items(), strict=True):
+        for build, curve in curves.items():
+            axes.plot(*zip(*curve, strict=True), marker="o", label=build)
+        axes.set(title=protocol, xlabel="offered requests per second", ylabel="successes per second", ylim=(0, None))
+        axes.legend()
+    figure.savefig("overload.svg", metadata={"Date": None, "Creator": None})
+
+
+def resend(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Lets 90 Redis connections pipeline 100 increments and resend at once, to nodes that have a tenth of a core each."""
+    cluster = ScaleCluster(options.binary, cleanup)
+    with ExitStack() as limited:
+        limit_cpu(cluster, limited, 0.1)
+        moderate, _ = asyncio.run(closed_loop(resp_ports(cluster), 90, 10, increment))
+        heavy, total = asyncio.run(closed_loop(resp_ports(cluster), 90, 100, lambda: increment("heavy")))
+    cluster.wait_until_compacted()
+    replies = Connection(cluster.first.resp_port).pipeline([["GET", f"heavy:{number}"] for number in range(KEYS)])
+    applied = sum(int(value or 0) for _, value in replies)
+    report("successes under overload, to a moderate load", heavy["ok"] / SECONDS, moderate["ok"] / SECONDS, "/s", None)
+    report(
+        "rejections under overload, to the successes", heavy["rejected"] / SECONDS, heavy["ok"] / SECONDS, "/s", None
+    )
+    report("applied increments without a success, to all applied ones", applied - total["ok"], applied, "", 0.05)
+
+
+def hot_key(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Measures the writes of other keys beside 64 clients that add to small sets, and to one set of 1,000 members."""
+    cluster = ScaleCluster(options.binary, cleanup)
+    ports = resp_ports(cluster)
+    Connection(ports[0]).call("SADD", "large", *map(str, range(1000)))
+
+    async def other_writes(add: Callable[[], bytes]) -> Counter[str]:
+        _, (measured, _) = await asyncio.gather(closed_loop(ports, 64, 1, add), closed_loop(ports, 1, 1, increment))
+        return measured
+
+    small = asyncio.run(other_writes(lambda: b"SADD small:%d %d\r\n" % (random.randrange(64), random.randrange(10))))
+    large = asyncio.run(other_writes(lambda: b"SADD large %d\r\n" % random.randrange(1000)))
+    report("other writes beside a large set, to small sets", large["ok"] / SECONDS, small["ok"] / SECONDS, "/s", None)
+    report("failed other writes, to all", large.total() - large["ok"], large.total(), "", 0)
+
+
+def large_hash(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Measures the CPU time and the bytes written for HSET on a hash of 1,000 fields, with 1 and with 16 in flight."""
+    cluster = ScaleCluster(options.binary, cleanup)
+    Connection(cluster.first.resp_port).call("HSET", "hash", *(str(number // 2) for number in range(2000)))
+
+    def totals() -> tuple[float, float]:
+        nodes = cluster.nodes.values()
+        return sum(node.cpu_seconds() for node in nodes), sum(node.io_mib("wchar") for node in nodes) * MIB
+
+    for in_flight in (1, 16):
+        before = totals()
+        load = closed_loop(
+            [cluster.first.resp_port], in_flight, 1, lambda: b"HSET hash %d 1\r\n" % random.randrange(1000)
+        )
+        measured, total = asyncio.run(load)
+        cpu, written = ((after - earlier) / total["ok"] for earlier, after in zip(before, totals(), strict=True))
+        report(f"{in_flight} in flight: CPU time, to the time", cpu * 1e6, SECONDS / measured["ok"] * 1e6, "µs", None)
+        report(f"{in_flight} in flight: bytes written, to one", written, 1, "bytes", None)
+
+
+def busy_thread(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Counts the QUIC requests that fail while 200 connections pipeline PING to a node's only gateway thread."""
+    cluster = ScaleCluster(options.binary, cleanup, size=1, flags="--gateway-threads 1")
+    command = f"redis-benchmark -p {cluster.first.resp_port} -c 200 -P 10000 -n 2000000000 -q PING"
+    pings = cleanup.enter_context(
+        subprocess.Popen(command.split(), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    )
+    cleanup.callback(pings.kill)
+    failed = 0
+    for _ in range(20):
+        time.sleep(0.5)
+        failed += (
+            cluster.spawn(f"put key value --bucket lww --timeout 1s --connect {cluster.first.address}").wait() != 0
+        )
+    report("failed QUIC requests, to all", failed, 20, "", 0)
+
+
+def hasty_client(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Counts the gets with a timeout of 4 ms that an idle node rejects, beside gets with a timeout of 1 ms."""
+    cluster = ScaleCluster(options.binary, cleanup, size=1)
+    flags = f"--bucket lww --records 1 --reads 1 --connect {cluster.first.address}"
+    cluster.spawn(f"cluster bench {flags} --clients 4000 --duration 100ms --timeout 1ms").wait()
+    result = bench(cluster, "--reads 1 --rate 500 --timeout 4ms")
+    report("failed gets, to all", result["failed"], result["succeeded"] + result["failed"], "", 0)
+
+
+async def hold_watches(address: str, paths: Sequence[str], statuses: Counter[bool]) -> None:
+    """Sends long polls over one HTTP/2 connection, as a proxy does. Counts the responses by whether they succeed."""
+
+    def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+        return struct.pack(">I", len(payload))[1:] + struct.pack(">BBI", kind, flags, stream) + payload
+
+    def literal(name_index: int, value: str) -> bytes:
+        """Encodes a header, by sections 5.1 and 6.2.2 of RFC 7541."""
+        rest = len(value) - 127
+        length = [len(value)] if rest < 0 else [127, rest] if rest < 128 else [127, rest & 127 | 128, rest >> 7]
+        return bytes([name_index, *length]) + value.encode()
+
+    headers, settings, window_update, status_200 = 1, 4, 8, b"\x88"
+    reader, writer = await asyncio.open_connection(*address.split(":"))
+    writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(settings, 0, 0, b"") + frame(settings, 1, 0, b""))
+    writer.write(frame(window_update, 0, 0, struct.pack(">I", 1 << 30)))
+    for index, path in enumerate(paths):
+        writer.write(frame(headers, 5, 2 * index + 1, b"\x82\x86" + literal(1, address) + literal(4, path)))
+    responses = 0
+    while responses < len(paths):
+        head = await reader.readexactly(9)
+        payload = await reader.readexactly(int.from_bytes(head[:3]))
+        if head[3] == headers:
+            statuses[payload.startswith(status_200)] += 1
+            responses += 1
+    writer.close()
+
+
+def many_watches(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Holds 10,000 long polls from one host for 20 s, and measures the node's memory and CPU time."""
+    cluster = ScaleCluster(options.binary, cleanup)
+    node = cluster.first
+
+    def cursor_of(key: int) -> str:
+        with urllib.request.urlopen(f"http://{node.http_address}/v1/buckets/lww/watch?key={key}&wait=0s") as response:
+            return json.load(response)["cursor"]
+
+    paths = [f"/v1/buckets/lww/watch?key={key}&wait=20s&cursor={cursor_of(key)}" for key in range(WATCHES)]
+    statuses: Counter[bool] = Counter()
+
+    async def hold_all() -> None:
+        await asyncio.gather(
+            *(hold_watches(node.http_address, paths[at : at + 100], statuses) for at in range(0, WATCHES, 100))
+        )
+
+    cpu_before, began = node.cpu_seconds(), time.monotonic()
+    asyncio.run(hold_all())
+    report("failed watches, to all", statuses[False], WATCHES, "", 0)
+    report("the node's peak memory, to its limit", node.peak_mib(), cluster.memory_mib, "MiB", 1)
+    report("the node's CPU time, to the time", node.cpu_seconds() - cpu_before, time.monotonic() - began, "s", None)
+
+
+PARTS = [sweep, resend, hot_key, large_hash, busy_thread, hasty_client, many_watches]

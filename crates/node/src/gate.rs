@@ -1,0 +1,449 @@
+//! The gate, which admits every request of QUIC clients, gateways and peers, and divides the node's thread among them.
+//!
+//! A request first gets a [`Ticket`] with its deadline and its memory, and holds that ticket until its response has left.
+//!
+//! - The request of a client then waits in the gate's [queue]. The gate rejects the request if the work in that queue would
+//!   keep it from starting within half of its timeout. Once a request has started, it is no backlog, however long it waits
+//!   for a peer, a change or a slow reader.
+//! - A replica's read or write belongs to a request that has already started elsewhere. It waits only in its own stream, and
+//!   [takes its turn](Gate::take_peer_turn) before the queue does.
+//!
+//! A rejection costs processor time too, and many clients resend at once. The gate therefore delays the rejections that
+//! outnumber the requests that it serves.
+
+mod deadline;
+mod queue;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chinwag_membership::NodeId;
+use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge, MemoryPool};
+use chinwag_protocol::wire::{ErrorResponse, PutRequest, Request};
+use chinwag_topology::EpochTag;
+pub(crate) use deadline::Deadline;
+use parking_lot::Mutex;
+use queue::{FairQueue, Lane, WaitLimit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::config::NodeLimits;
+use crate::context::TaskGroup;
+use crate::counters::Counter;
+use crate::environment::SimulatedProcessor;
+use crate::reply::{ClientReply, ReplyHandle};
+
+/// The most bytes of one client's requests that QUIC buffers until the node reads them.
+pub(crate) const CLIENT_WINDOW_BYTES: u32 = 256 << 10;
+/// The number of copies of a value that exist in memory while its request is in flight.
+const VALUE_COPIES: usize = 4;
+/// The memory of a request in flight, apart from its values.
+pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
+/// A node accepts one QUIC connection of a client for this much of its memory limit.
+const MEMORY_PER_CONNECTION: u64 = 64 << 10;
+/// The most requests that wait in the queue or for their rejection. Their memory is usually the lower limit.
+const QUEUED_MAX: usize = 1 << 16;
+/// The time for which one task serves requests before the other tasks run.
+const TIME_SLICE: Duration = Duration::from_micros(250);
+/// The longest time for which the requests of peers pass one request of a client.
+const PEER_PRIORITY_MAX: Duration = Duration::from_millis(100);
+/// The number of rejections in each [`REJECTION_PERIOD`] that are sent at once, besides one for each served request.
+const PROMPT_REJECTIONS: u32 = 1000;
+const REJECTION_PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const SLOW_DISK: &str = "the node's disk is too slow for the reads that are waiting";
+
+/// The limits and the queue that the requests of all of a node's connections share.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    pub(crate) memory: MemoryPool,
+    /// Holds the large values that in-process clients read, until a gateway charges them to a connection.
+    pub(crate) in_process_memory: MemoryAccount,
+    /// The number of client requests that were rejected as `overloaded`.
+    pub(crate) rejected: Counter,
+    /// Tracks the tickets.
+    pub(crate) in_flight: TaskGroup,
+    connections: Semaphore,
+    /// Limits the streams that wait for memory, because QUIC buffers their further requests meanwhile.
+    waiting_streams: Semaphore,
+    state: Mutex<GateState>,
+    has_requests: Notify,
+    disk_wait_limit: Mutex<WaitLimit>,
+    /// The arrival of each peer's request that waits for its turn. A stream has one such request at most.
+    waiting_peers: Mutex<Vec<Instant>>,
+    peer_served: Notify,
+    processor: Option<Arc<dyn SimulatedProcessor>>,
+}
+
+#[derive(Debug)]
+struct GateState {
+    queue: FairQueue<QueuedRequest>,
+    /// The rejections that are delayed, by the time at which they are due and by their number.
+    delayed: BTreeMap<(Instant, u64), Rejection>,
+    /// The start of the current [`REJECTION_PERIOD`], and the number of rejections that may still be sent at once in it.
+    prompt_rejections: (Instant, u32),
+    is_closed: bool,
+}
+
+/// The proof that a request was admitted. The request counts as in flight for as long as its ticket exists.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    pub(crate) deadline: Deadline,
+    /// The memory of the request, which passes to the response.
+    pub(crate) memory: Option<MemoryCharge>,
+    _in_flight: TaskTrackerToken,
+}
+
+/// A request that this node is to coordinate.
+#[derive(Debug)]
+pub(crate) enum QueuedRequest {
+    Client(Request, ClientReply),
+    /// A put that the peer `forwarder` has passed on.
+    Forwarded {
+        put: PutRequest,
+        epoch_tag: EpochTag,
+        forwarder: NodeId,
+        reply: ReplyHandle,
+    },
+}
+
+/// A request that has had no effect, and the error for its sender.
+pub(crate) type Rejection = (Box<QueuedRequest>, ErrorResponse);
+
+impl QueuedRequest {
+    const fn deadline(&self) -> Deadline {
+        match self {
+            Self::Client(_, reply) => reply.deadline(),
+            Self::Forwarded { reply, .. } => reply.ticket.deadline,
+        }
+    }
+
+    /// Returns the lane in which the request waits.
+    fn lane(&self) -> Lane {
+        match self {
+            // A client's probe shows how long a request for an idle key would wait.
+            Self::Client(Request::Ready, _) => Lane::PROBES,
+            // The requests of administrators have no timeout.
+            Self::Client(request, _) if request.timeout_ms().is_none() => Lane::URGENT,
+            // Listings share the lane of the empty key.
+            Self::Client(request, _) => Lane::of_key(request.key().map_or(&[][..], |key| key)),
+            Self::Forwarded { put, .. } => Lane::of_key(&put.key),
+        }
+    }
+}
+
+/// The time for which a task has served requests without letting other tasks run.
+#[derive(Debug)]
+pub(crate) struct TimeSlice {
+    began_at: Instant,
+}
+
+impl TimeSlice {
+    pub(crate) fn begin() -> Self {
+        Self { began_at: Instant::now() }
+    }
+
+    fn is_over(&self) -> bool {
+        self.began_at.elapsed() >= TIME_SLICE
+    }
+
+    async fn yield_if_over(&mut self) {
+        if self.is_over() {
+            yield_now().await;
+            *self = Self::begin();
+        }
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(
+        limits: &NodeLimits,
+        in_flight: TaskGroup,
+        processor: Option<Arc<dyn SimulatedProcessor>>,
+    ) -> Self {
+        let to_usize = |count| usize::try_from(count).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        let capacity = to_usize(limits.memory_budget().requests);
+        let memory = MemoryPool::new(capacity).with_watch_capacity(to_usize(limits.memory_budget().watches));
+        let state = GateState {
+            queue: FairQueue::new(),
+            delayed: BTreeMap::new(),
+            prompt_rejections: (Instant::now(), PROMPT_REJECTIONS),
+            is_closed: false,
+        };
+        Self {
+            in_process_memory: memory.open_account("in-process", ClientIp(Ipv4Addr::LOCALHOST.into())),
+            memory,
+            rejected: Counter::default(),
+            in_flight,
+            connections: Semaphore::new(to_usize(limits.memory / MEMORY_PER_CONNECTION)),
+            waiting_streams: Semaphore::new(capacity / CLIENT_WINDOW_BYTES as usize),
+            state: Mutex::new(state),
+            has_requests: Notify::new(),
+            disk_wait_limit: Mutex::default(),
+            waiting_peers: Mutex::default(),
+            peer_served: Notify::new(),
+            processor,
+        }
+    }
+
+    /// Counts a client's QUIC connection for as long as the permit exists.
+    pub(crate) fn admit_connection(&self) -> Result<SemaphorePermit<'_>, ErrorResponse> {
+        self.connections.try_acquire().map_err(|_exhausted| {
+            ErrorResponse::unavailable("the node has too many client connections")
+                .with_hint("share one client among the tasks of a process, or raise the node's --memory")
+        })
+    }
+
+    /// Reserves the memory for a request whose request or response has `length` bytes. The caller's stream serves no other
+    /// request meanwhile, at most until `until`.
+    pub(crate) async fn reserve(
+        &self,
+        account: &MemoryAccount,
+        length: usize,
+        until: Instant,
+    ) -> Option<MemoryCharge> {
+        let bytes = memory_for(length);
+        if let Some(memory) = account.try_reserve(bytes) {
+            return Some(memory);
+        }
+        let max_wait =
+            Some(until.saturating_duration_since(Instant::now())).filter(|wait| !wait.is_zero())?;
+        let _waiting = self.waiting_streams.try_acquire().ok()?;
+        account.reserve(bytes, max_wait).await
+    }
+
+    pub(crate) fn ticket(&self, deadline: Deadline, memory: Option<MemoryCharge>) -> Ticket {
+        Ticket { deadline, memory, _in_flight: self.in_flight.token() }
+    }
+
+    /// Queues `request`, which any thread may do. The caller must then [wake](Self::wake) the gate.
+    ///
+    /// # Errors
+    /// Returns a rejection that is to be sent at once.
+    pub(crate) fn submit(&self, request: QueuedRequest) -> Result<(), Rejection> {
+        let request = Box::new(request);
+        let (lane, deadline) = (request.lane(), request.deadline());
+        let now = Instant::now();
+        let state = &mut *self.state.lock();
+        if state.is_closed {
+            return Err((request, shutting_down()));
+        }
+        if state.queue.len() + state.delayed.len() >= QUEUED_MAX {
+            return Err((request, self.reject("too many requests wait for this node")));
+        }
+        let admitted = match (lane, self.peer_backlog(now)) {
+            (Lane::URGENT | Lane::PROBES, _) => Ok(()),
+            (_, Some(wait)) if now + wait > deadline.latest_start() => Err(wait),
+            _ => state.queue.admit(lane, deadline, now),
+        };
+        match admitted {
+            Ok(()) => state.queue.push(lane, request, deadline, now),
+            // The forwarder of a put needs the rest of the timeout for its own response.
+            Err(wait)
+                if matches!(*request, QueuedRequest::Forwarded { .. }) || state.may_reject_promptly(now) =>
+            {
+                return Err((request, self.reject_for_backlog(wait)));
+            }
+            Err(wait) => {
+                let due = deadline.latest_start().min(now + REJECTION_PERIOD);
+                let error = self.reject_for_backlog(wait);
+                state.delayed.insert((due, self.rejected.value()), (request, error));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn wake(&self) {
+        self.has_requests.notify_one();
+    }
+
+    /// Passes each queued request to `serve` when its turn has come, or else to `reject`. Never returns.
+    pub(crate) async fn run(&self, serve: impl Fn(QueuedRequest), reject: impl Fn(Rejection)) {
+        let mut slice = TimeSlice::begin();
+        loop {
+            match self.next() {
+                None => {
+                    self.has_requests.notified().await;
+                    slice = TimeSlice::begin();
+                }
+                Some(Err(rejection)) => {
+                    reject(rejection);
+                    slice.yield_if_over().await;
+                }
+                Some(Ok(request)) => {
+                    match self.simulate_service(&request).await {
+                        Ok(()) => serve(*request),
+                        Err(error) => reject((request, error)),
+                    }
+                    slice.yield_if_over().await;
+                    self.let_peers_pass(&reject).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the next request or rejection.
+    fn next(&self) -> Option<Result<Box<QueuedRequest>, Rejection>> {
+        let now = Instant::now();
+        let state = &mut *self.state.lock();
+        if let Some(rejection) = self.due_rejection(state, now) {
+            return Some(Err(rejection));
+        }
+        let request = state.queue.pop(now)?;
+        state.prompt_rejections.1 = state.prompt_rejections.1.saturating_add(1);
+        Some(Ok(request))
+    }
+
+    /// Returns a delayed rejection, or that of an expired request. An idle node has the time for all delayed rejections.
+    fn due_rejection(&self, state: &mut GateState, now: Instant) -> Option<Rejection> {
+        let is_idle = state.queue.len() == 0;
+        if let Some(delayed) = state.delayed.first_entry().filter(|first| is_idle || first.key().0 <= now) {
+            return Some(delayed.remove());
+        }
+        let request = state.queue.pop_expired(now)?;
+        let error = self.reject_for_backlog(now - request.deadline().arrived_at);
+        Some((request, error))
+    }
+
+    /// Rejects all further requests, and returns those that are waiting.
+    pub(crate) fn close(&self) -> Vec<Rejection> {
+        let state = &mut *self.state.lock();
+        state.is_closed = true;
+        let queued =
+            std::iter::from_fn(|| state.queue.pop(Instant::now())).map(|request| (request, shutting_down()));
+        queued.chain(std::mem::take(&mut state.delayed).into_values()).collect()
+    }
+
+    /// Waits until the node's thread serves the next request of a peer's stream.
+    pub(crate) async fn take_peer_turn(&self, arrived_at: Instant, slice: &mut TimeSlice) {
+        if slice.is_over() || self.processor.is_some() {
+            let _waiting = WaitingPeer::new(self, arrived_at);
+            slice.yield_if_over().await;
+            if let Some(processor) = &self.processor {
+                processor.serve().await;
+            }
+        }
+    }
+
+    /// Returns the time for which the oldest waiting request of a peer has waited.
+    fn peer_backlog(&self, now: Instant) -> Option<Duration> {
+        self.waiting_peers.lock().iter().min().map(|&arrived_at| now - arrived_at)
+    }
+
+    /// Waits for the requests of peers. Each of them is followed by one rejection, if any is due.
+    async fn let_peers_pass(&self, reject: impl Fn(Rejection)) {
+        let has_waiting_peers = || !self.waiting_peers.lock().is_empty();
+        let passing = async {
+            while has_waiting_peers() {
+                self.peer_served.notified().await;
+                let due = self.due_rejection(&mut self.state.lock(), Instant::now());
+                due.into_iter().for_each(&reject);
+            }
+        };
+        if has_waiting_peers() {
+            timeout(PEER_PRIORITY_MAX, passing).await.ok();
+        }
+    }
+
+    /// In a simulation, waits for as long as a real node works on `request`. Fails if the requests of peers keep the processor
+    /// for too long.
+    async fn simulate_service(&self, request: &QueuedRequest) -> Result<(), ErrorResponse> {
+        let Some(processor) = self.processor.as_ref().filter(|_| request.lane() != Lane::URGENT) else {
+            return Ok(());
+        };
+        let deadline = request.deadline();
+        let served = timeout_at(deadline.latest_resume(), processor.serve()).await;
+        served.map_err(|_elapsed| self.reject_for_backlog(deadline.arrived_at.elapsed()))
+    }
+
+    fn reject_for_backlog(&self, wait: Duration) -> ErrorResponse {
+        let wait_ms = wait.as_millis();
+        self.reject(format!(
+            "the coordinator has more requests than it can serve, and is {wait_ms} ms behind"
+        ))
+    }
+
+    /// Counts a request for which there was no memory, and returns its error.
+    pub(crate) fn reject_for_memory(&self) -> ErrorResponse {
+        self.reject("this connection has reached its memory limit for requests and unread responses")
+    }
+
+    /// Counts a watch for which there was no memory, and returns its error.
+    pub(crate) fn reject_watch(&self) -> ErrorResponse {
+        self.reject("this connection has reached its memory limit for waiting watches").with_hint(
+            "watch a prefix instead of many keys, connect to another node, or raise the node's --memory",
+        )
+    }
+
+    /// Returns true if a request that this node coordinates may wait for the disk's `backlog`.
+    pub(crate) fn admits_disk_wait(&self, backlog: Duration, deadline: Deadline) -> bool {
+        backlog <= self.disk_wait_limit.lock().update(backlog, deadline.latest_start(), Instant::now())
+    }
+
+    /// Counts a request that the disk cannot serve in time, and returns its error.
+    pub(crate) fn reject_for_disk(&self) -> ErrorResponse {
+        self.rejected.increment();
+        ErrorResponse::overloaded(SLOW_DISK)
+            .with_hint("retry after a short delay, or give the node more memory or a faster disk")
+    }
+
+    /// Fails if no time is left for a request that is about to start.
+    pub(crate) fn check_unexpired(&self, deadline: Deadline) -> Result<(), ErrorResponse> {
+        if Instant::now() > deadline.end() {
+            return Err(self.reject("the request's timeout expired before this node could serve it"));
+        }
+        Ok(())
+    }
+
+    /// Counts a rejected request, and returns its error.
+    fn reject(&self, reason: impl Into<String>) -> ErrorResponse {
+        self.rejected.increment();
+        ErrorResponse::overloaded(reason)
+            .with_hint("retry after a short delay, or send fewer requests at a time")
+    }
+}
+
+impl GateState {
+    fn may_reject_promptly(&mut self, now: Instant) -> bool {
+        let (period_start, left) = &mut self.prompt_rejections;
+        if now - *period_start >= REJECTION_PERIOD {
+            (*period_start, *left) = (now, PROMPT_REJECTIONS);
+        }
+        left.checked_sub(1).map(|rest| *left = rest).is_some()
+    }
+}
+
+/// Counts one request of a peer as waiting for its turn.
+struct WaitingPeer<'a> {
+    gate: &'a Gate,
+    arrived_at: Instant,
+}
+
+impl<'a> WaitingPeer<'a> {
+    fn new(gate: &'a Gate, arrived_at: Instant) -> Self {
+        gate.waiting_peers.lock().push(arrived_at);
+        Self { gate, arrived_at }
+    }
+}
+
+impl Drop for WaitingPeer<'_> {
+    fn drop(&mut self) {
+        let mut waiting = self.gate.waiting_peers.lock();
+        if let Some(index) = waiting.iter().position(|&arrived_at| arrived_at == self.arrived_at) {
+            waiting.swap_remove(index);
+        }
+        self.gate.peer_served.notify_one();
+    }
+}
+
+/// Returns the memory of a request in flight whose request or response has `length` bytes.
+pub(crate) const fn memory_for(length: usize) -> usize {
+    REQUEST_OVERHEAD_BYTES + VALUE_COPIES * length
+}
+
+pub(crate) fn shutting_down() -> ErrorResponse {
+    ErrorResponse::unavailable("this node is shutting down").with_hint("connect to another node")
+}
