@@ -72,7 +72,6 @@ impl Access {
 pub(crate) struct RequestSource {
     pub(crate) host: ClientIp,
     pub(crate) memory: MemoryAccount,
-    /// The time since which the request may have been waiting in the gateway.
     pub(crate) age: InputAge,
 }
 
@@ -81,7 +80,6 @@ pub(crate) struct RequestSource {
 pub(crate) struct ApiCall {
     pub(crate) gateway: Arc<GatewayState>,
     pub(crate) principal: Principal,
-    /// The time since which the request may have been waiting in the gateway.
     age: InputAge,
     head: Arc<Parts>,
     /// Empty unless the route takes a body.

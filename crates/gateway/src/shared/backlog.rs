@@ -24,7 +24,7 @@ struct BacklogState {
     has_failure: bool,
 }
 
-/// What is known about the age of a request.
+/// The longest time for which a request may have waited in its connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct InputAge {
     /// The time at which the first byte of the backlog was read.

@@ -31,7 +31,7 @@ const REPORTED_RUNS_MAX: usize = 1024;
 /// The most runs of one actor that a clock takes if their gaps are [lasting](Gaps::Lasting). These runs take about 64 KiB.
 const LASTING_RUNS_MAX: usize = 16_384;
 
-/// What is known about the gaps between a group's scattered dots.
+/// Whether the gaps between a group's scattered dots are expected to close.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Gaps {
     /// The missing versions may still arrive.
