@@ -9,16 +9,19 @@ import asyncio
 import itertools
 import json
 import random
+import resource
+import signal
 import struct
 import subprocess
 import time
 import urllib.request
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
-from figures import report
+from figures import medians, report
 from nodes import MIB, ScaleCluster
 from resp.servers import Connection
 
@@ -33,14 +36,17 @@ WATCHES = 10_000
 CURVES: dict[str, dict[str, list[tuple[float, float]]]] = defaultdict(dict)
 
 
-def limit_cpu(cluster: ScaleCluster, cleanup: ExitStack, cores: float) -> None:
-    for pid in cluster.pids:
-        cgroup = CPU_CGROUPS / f"chinwag-{pid}"
-        cgroup.mkdir()
-        cleanup.callback(cgroup.rmdir)
-        (cgroup / "cpu.cfs_quota_us").write_text(str(round(cores * 100_000)))
-        (cgroup / "cgroup.procs").write_text(str(pid))
-        cleanup.callback((CPU_CGROUPS / "cgroup.procs").write_text, str(pid))
+@contextmanager
+def limited_cpu(cluster: ScaleCluster, cores: float) -> Iterator[None]:
+    with ExitStack() as cleanup:
+        for pid in cluster.pids:
+            cgroup = CPU_CGROUPS / f"chinwag-{pid}"
+            cgroup.mkdir()
+            cleanup.callback(cgroup.rmdir)
+            (cgroup / "cpu.cfs_quota_us").write_text(str(round(cores * 100_000)))
+            (cgroup / "cgroup.procs").write_text(str(pid))
+            cleanup.callback((CPU_CGROUPS / "cgroup.procs").write_text, str(pid))
+        yield
 
 
 class Client(asyncio.Protocol):
@@ -90,12 +96,16 @@ async def connect(
     return clients
 
 
+async def wait_for_replies(clients: Sequence[Client]) -> None:
+    while any(client.sent_at and not client.transport.is_closing() for client in clients):
+        await asyncio.sleep(0.05)
+
+
 async def finish(clients: Sequence[Client]) -> None:
     """Waits for the outstanding replies, and closes the connections."""
     for client in clients:
         client.depth = 0
-    while any(client.sent_at and not client.transport.is_closing() for client in clients):
-        await asyncio.sleep(0.05)
+    await wait_for_replies(clients)
     for client in clients:
         client.transport.close()
 
@@ -114,21 +124,40 @@ async def closed_loop(
     return measured, outcomes
 
 
-async def open_loop(ports: Sequence[int], count: int, depth: int, request: Callable[[], bytes], rate: float) -> float:
-    """Returns the successes per second. A request fails in the client if its connection has `depth` in flight."""
+async def open_loop(
+    ports: Sequence[int],
+    count: int,
+    depth: int,
+    request: Callable[[], bytes],
+    rate: float,
+    limit: AbstractContextManager,
+) -> Counter[str]:
+    """Returns the outcomes of the measured seconds. A request fails in the client if its connection has `depth` in flight.
+
+    The `limit` begins once every connection has had a response, because accepting a connection costs more than a request.
+    """
     outcomes: Counter[str] = Counter()
     clients = await connect(ports, count, request, outcomes)
+    for client in clients:
+        client.send(1)
+    await wait_for_replies(clients)
     next_client = itertools.cycle(clients)
-    began, offered = time.monotonic(), 0
-    while (elapsed := time.monotonic() - began) < SECONDS:
-        for client in itertools.islice(next_client, due := int(elapsed * rate) - offered):
-            if len(client.sent_at) < depth:
-                client.send(1)
-        offered += due
-        await asyncio.sleep(0.005)
-    successes = outcomes["ok"]
+
+    async def offer_for(seconds: float) -> Counter[str]:
+        began, offered, before = time.monotonic(), 0, outcomes.copy()
+        while (elapsed := time.monotonic() - began) < seconds:
+            for client in itertools.islice(next_client, due := int(elapsed * rate) - offered):
+                if len(client.sent_at) < depth:
+                    client.send(1)
+            offered += due
+            await asyncio.sleep(0.005)
+        return outcomes - before
+
+    with limit:
+        await offer_for(TIMEOUT_SECONDS)
+        measured = await offer_for(SECONDS)
     await finish(clients)
-    return successes / SECONDS
+    return measured
 
 
 def increment(prefix: str = "counter") -> bytes:
@@ -145,40 +174,45 @@ def resp_ports(cluster: ScaleCluster) -> list[int]:
     return [node.resp_port for node in cluster.nodes.values()]
 
 
-def bench(cluster: ScaleCluster, flags: str) -> dict:
-    """Runs `cluster bench`, and returns the sums of its gets and puts."""
-    command = f"cluster bench --json --bucket lww --records 100 --duration {SECONDS}s --connect {cluster.first.address}"
-    result = json.loads(cluster.run(f"{command} {flags}"))
+def bench(cluster: ScaleCluster, flags: str, seconds: int = SECONDS) -> dict:
+    """Runs `cluster bench`, and returns the sums of its gets and puts. Requests that are overdue at the end are not sent."""
+    process = cluster.spawn(
+        f"cluster bench --json --bucket lww --records 100 --duration 1h --connect {cluster.first.address} {flags}"
+    )
+    time.sleep(seconds)
+    process.send_signal(signal.SIGINT)
+    result = json.loads(process.communicate()[0])
     return {field: result["get"][field] + result["put"][field] for field in ("succeeded", "failed", "per_second")}
 
 
 def sweep(options: argparse.Namespace, cleanup: ExitStack) -> None:
     """Offers half to ten times the capacity over each protocol, to nodes that have a twentieth of a core each."""
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     cluster = ScaleCluster(options.binary, cleanup)
-    limit_cpu(cluster, cleanup, 0.05)
+    limit = partial(limited_cpu, cluster, 0.05)
     http_ports = [int(node.http_address.partition(":")[2]) for node in cluster.nodes.values()]
 
-    def capacity_of(ports: Sequence[int], request: Callable[[], bytes]) -> float:
-        return asyncio.run(closed_loop(ports, 900, 1, request))[0]["ok"] / SECONDS
+    def over_quic(rate: float | None) -> float:
+        flags = f"--rate {rate:.0f} --connections 16" if rate else "--clients 900"
+        with limit():
+            return bench(cluster, flags, TIMEOUT_SECONDS + SECONDS)["per_second"]
 
+    def over_tcp(ports: Sequence[int], count: int, request: Callable[[], bytes], rate: float | None) -> float:
+        if rate:
+            return asyncio.run(open_loop(ports, count, 9000 // count, request, rate, limit()))["ok"] / SECONDS
+        with limit():
+            return asyncio.run(closed_loop(ports, 900, 1, request))[0]["ok"] / SECONDS
+
+    # Each function returns the successes per second at an offered rate. Without a rate, it measures the capacity.
     protocols = {
-        "QUIC": (
-            lambda: bench(cluster, "--clients 900")["per_second"],
-            lambda rate: bench(cluster, f"--rate {rate:.0f} --connections 16")["per_second"],
-        ),
-        "HTTP": (
-            lambda: capacity_of(http_ports, http_put),
-            lambda rate: asyncio.run(open_loop(http_ports, 9000, 1, http_put, rate)),
-        ),
-        "Redis protocol": (
-            lambda: capacity_of(resp_ports(cluster), increment),
-            lambda rate: asyncio.run(open_loop(resp_ports(cluster), 90, 100, increment, rate)),
-        ),
+        "QUIC": over_quic,
+        "HTTP": partial(over_tcp, http_ports, 9000, http_put),
+        "Redis protocol": partial(over_tcp, resp_ports(cluster), 90, increment),
     }
-    for protocol, (measure_capacity, successes_at) in protocols.items():
+    for protocol, successes_at in protocols.items():
         # Both builds get the same loads.
         earlier = next(iter(CURVES[protocol].values()), None)
-        capacity = earlier[LOAD_FACTORS.index(1)][0] if earlier else measure_capacity()
+        capacity = earlier[LOAD_FACTORS.index(1)][0] if earlier else successes_at(None)
         curve = CURVES[protocol][options.binary.name] = []
         for factor in LOAD_FACTORS:
             curve.append((factor * capacity, successes_at(factor * capacity)))
@@ -205,11 +239,24 @@ def draw_curves() -> None:
     figure.savefig("overload.svg", metadata={"Date": None, "Creator": None})
 
 
+def request_cost(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Measures the nodes' CPU time for gets and puts of data in memory, with 1 and with 64 in flight."""
+    cluster = ScaleCluster(options.binary, cleanup)
+
+    def cpu_us(in_flight: int) -> float:
+        before = cluster.cpu_seconds()
+        succeeded = bench(cluster, f"--clients {in_flight}", seconds=4)["succeeded"]
+        return (cluster.cpu_seconds() - before) / succeeded * 1e6
+
+    one, many = medians(lambda: cpu_us(1), lambda: cpu_us(64))
+    report("CPU time of a request with 1 in flight, to 64 in flight", one, many, "µs", None)
+    report("CPU time of a request with 64 in flight, to 1 in flight", many, one, "µs", None)
+
+
 def resend(options: argparse.Namespace, cleanup: ExitStack) -> None:
     """Lets 90 Redis connections pipeline 100 increments and resend at once, to nodes that have a tenth of a core each."""
     cluster = ScaleCluster(options.binary, cleanup)
-    with ExitStack() as limited:
-        limit_cpu(cluster, limited, 0.1)
+    with limited_cpu(cluster, 0.1):
         moderate, _ = asyncio.run(closed_loop(resp_ports(cluster), 90, 10, increment))
         heavy, total = asyncio.run(closed_loop(resp_ports(cluster), 90, 100, lambda: increment("heavy")))
     cluster.wait_until_compacted()
@@ -336,4 +383,4 @@ def many_watches(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("the node's CPU time, to the time", node.cpu_seconds() - cpu_before, time.monotonic() - began, "s", None)
 
 
-PARTS = [sweep, resend, hot_key, large_hash, busy_thread, hasty_client, many_watches]
+PARTS = [sweep, request_cost, resend, hot_key, large_hash, busy_thread, hasty_client, many_watches]

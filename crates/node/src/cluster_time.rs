@@ -94,8 +94,8 @@ pub(crate) struct ClockOffsets {
 pub(crate) struct ClusterTime {
     wall_clock: Arc<dyn WallClock>,
     origin: Instant,
-    /// The total time for which the machine had been suspended at `origin`.
-    suspended_at_origin: Duration,
+    /// The machine's uptime at `origin`.
+    uptime_at_origin: Duration,
     estimate: Mutex<TimeEstimate>,
     /// The addresses of the last few peers that connected to this node, collected while cluster time is
     /// unknown. A node that lost its disk and cannot reach its seeds knows no members, but can still learn
@@ -146,10 +146,11 @@ enum SyncState {
 
 impl ClusterTime {
     pub(crate) fn new(wall_clock: Arc<dyn WallClock>) -> Self {
+        let origin = Instant::now();
         Self {
-            suspended_at_origin: wall_clock.time_suspended(),
+            uptime_at_origin: wall_clock.uptime(origin),
             wall_clock,
-            origin: Instant::now(),
+            origin,
             estimate: Mutex::default(),
             inbound_peers: Mutex::default(),
             is_ready: AtomicBool::new(false),
@@ -493,7 +494,7 @@ impl ClusterTime {
     /// Returns the monotonic time since `origin`, including any time for which the machine was suspended.
     pub(crate) fn uptime(&self) -> Duration {
         without_rule!(UptimeCountsSuspension, return self.origin.elapsed());
-        self.origin.elapsed() + self.wall_clock.time_suspended().saturating_sub(self.suspended_at_origin)
+        self.wall_clock.uptime(self.origin).saturating_sub(self.uptime_at_origin)
     }
 
     fn monotonic_us(&self) -> i64 {

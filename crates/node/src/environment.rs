@@ -50,10 +50,10 @@ pub trait WallClock: fmt::Debug + Send + Sync {
     /// Returns the time since the Unix epoch.
     fn now(&self) -> Duration;
 
-    /// Returns the total time for which the machine is known to have been suspended. The monotonic clock does
-    /// not advance during a suspend. The default is zero.
-    fn time_suspended(&self) -> Duration {
-        Duration::ZERO
+    /// Returns a monotonic time that also advances while the machine is suspended, which an [`Instant`] does not. Only the
+    /// difference between two readings with the same `origin` has a meaning. The default is the time since `origin`.
+    fn uptime(&self, origin: Instant) -> Duration {
+        origin.elapsed()
     }
 }
 

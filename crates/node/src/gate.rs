@@ -8,8 +8,9 @@
 //! - A replica's read or write belongs to a request that has already started elsewhere. It waits only in its own stream, and
 //!   [takes its turn](Gate::take_peer_turn) before the queue does.
 //!
-//! A rejection costs processor time too, and many clients resend at once. The gate therefore delays the rejections that
-//! outnumber the requests that it serves.
+//! A rejection costs processor time too: over HTTP, about half as much as a success. The gate therefore *paces* its rejections.
+//! Each turn of the gate's task earns a few of them. A request for which no rejection is left joins the queue instead. If that
+//! request expires there, its rejection waits for up to three quarters of the timeout, which keeps its client from resending.
 
 mod deadline;
 mod queue;
@@ -47,13 +48,17 @@ pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 const MEMORY_PER_CONNECTION: u64 = 64 << 10;
 /// The most requests that wait in the queue or for their rejection. Their memory is usually the lower limit.
 const QUEUED_MAX: usize = 1 << 16;
-/// The time for which one task serves requests before the other tasks run.
-const TIME_SLICE: Duration = Duration::from_micros(250);
+/// The time for which one task serves requests before the other tasks run. Shorter slices send smaller packets. With longer ones,
+/// a busy node starts more requests than its other tasks can finish.
+const TIME_SLICE: Duration = Duration::from_micros(500);
 /// The longest time for which the requests of peers pass one request of a client.
 const PEER_PRIORITY_MAX: Duration = Duration::from_millis(100);
-/// The number of rejections in each [`REJECTION_PERIOD`] that are sent at once, besides one for each served request.
-const PROMPT_REJECTIONS: u32 = 1000;
-const REJECTION_PERIOD: Duration = Duration::from_secs(1);
+/// The number of rejections that each turn of the gate's task earns. A whole slice starts many times as many requests.
+const REJECTIONS_PER_TURN: usize = 8;
+/// A long turn, in which the node has served an expensive request, also earns one rejection for each such period.
+const TURN_TIME_PER_REJECTION: Duration = Duration::from_millis(1);
+/// The most rejections that the gate saves up for a burst.
+const REJECTION_CREDIT_MAX: usize = 256;
 pub(crate) const SLOW_DISK: &str = "the node's disk is too slow for the reads that are waiting";
 
 /// The limits and the queue that the requests of all of a node's connections share.
@@ -81,10 +86,10 @@ pub(crate) struct Gate {
 #[derive(Debug)]
 struct GateState {
     queue: FairQueue<QueuedRequest>,
-    /// The rejections that are delayed, by the time at which they are due and by their number.
-    delayed: BTreeMap<(Instant, u64), Rejection>,
-    /// The start of the current [`REJECTION_PERIOD`], and the number of rejections that may still be sent at once in it.
-    prompt_rejections: (Instant, u32),
+    /// The requests whose latest start has passed, by the time at which their rejection is due and by their number.
+    expired: BTreeMap<(Instant, u64), Box<QueuedRequest>>,
+    /// The number of rejections that the gate has earned and not sent.
+    rejection_credit: usize,
     is_closed: bool,
 }
 
@@ -149,13 +154,6 @@ impl TimeSlice {
     fn is_over(&self) -> bool {
         self.began_at.elapsed() >= TIME_SLICE
     }
-
-    async fn yield_if_over(&mut self) {
-        if self.is_over() {
-            yield_now().await;
-            *self = Self::begin();
-        }
-    }
 }
 
 impl Gate {
@@ -169,8 +167,8 @@ impl Gate {
         let memory = MemoryPool::new(capacity).with_watch_capacity(to_usize(limits.memory_budget().watches));
         let state = GateState {
             queue: FairQueue::new(),
-            delayed: BTreeMap::new(),
-            prompt_rejections: (Instant::now(), PROMPT_REJECTIONS),
+            expired: BTreeMap::new(),
+            rejection_credit: REJECTION_CREDIT_MAX,
             is_closed: false,
         };
         Self {
@@ -231,7 +229,7 @@ impl Gate {
         if state.is_closed {
             return Err((request, shutting_down()));
         }
-        if state.queue.len() + state.delayed.len() >= QUEUED_MAX {
+        if state.queue.len() + state.expired.len() >= QUEUED_MAX {
             return Err((request, self.reject("too many requests wait for this node")));
         }
         let admitted = match (lane, self.peer_backlog(now)) {
@@ -239,20 +237,15 @@ impl Gate {
             (_, Some(wait)) if now + wait > deadline.latest_start() => Err(wait),
             _ => state.queue.admit(lane, deadline, now),
         };
-        match admitted {
-            Ok(()) => state.queue.push(lane, request, deadline, now),
-            // The forwarder of a put needs the rest of the timeout for its own response.
-            Err(wait)
-                if matches!(*request, QueuedRequest::Forwarded { .. }) || state.may_reject_promptly(now) =>
-            {
+        let latest_start = match admitted {
+            Ok(()) => deadline.latest_start(),
+            Err(_) if state.rejection_credit == 0 => deadline.latest_start_under_load(),
+            Err(wait) => {
+                state.rejection_credit -= 1;
                 return Err((request, self.reject_for_backlog(wait)));
             }
-            Err(wait) => {
-                let due = deadline.latest_start().min(now + REJECTION_PERIOD);
-                let error = self.reject_for_backlog(wait);
-                state.delayed.insert((due, self.rejected.value()), (request, error));
-            }
-        }
+        };
+        state.queue.push(lane, request, deadline, latest_start, now);
         Ok(())
     }
 
@@ -262,70 +255,88 @@ impl Gate {
 
     /// Passes each queued request to `serve` when its turn has come, or else to `reject`. Never returns.
     pub(crate) async fn run(&self, serve: impl Fn(QueuedRequest), reject: impl Fn(Rejection)) {
-        let mut slice = TimeSlice::begin();
         loop {
-            match self.next() {
-                None => {
-                    self.has_requests.notified().await;
-                    slice = TimeSlice::begin();
+            let slice = TimeSlice::begin();
+            while !slice.is_over()
+                && let Some(request) = self.next()
+            {
+                match self.simulate_service(&request).await {
+                    Ok(()) => serve(*request),
+                    Err(error) => reject((request, error)),
                 }
-                Some(Err(rejection)) => {
-                    reject(rejection);
-                    slice.yield_if_over().await;
+                if self.has_waiting_peers() {
+                    break;
                 }
-                Some(Ok(request)) => {
-                    match self.simulate_service(&request).await {
-                        Ok(()) => serve(*request),
-                        Err(error) => reject((request, error)),
-                    }
-                    slice.yield_if_over().await;
-                    self.let_peers_pass(&reject).await;
-                }
+            }
+            let rejections = self.end_turn(slice.began_at.elapsed());
+            let has_rejected = !rejections.is_empty();
+            rejections.into_iter().for_each(&reject);
+            if has_rejected || slice.is_over() {
+                yield_now().await;
+            }
+            self.let_peers_pass(&reject).await;
+            if self.state.lock().is_idle() {
+                self.has_requests.notified().await;
             }
         }
     }
 
-    /// Returns the next request or rejection.
-    fn next(&self) -> Option<Result<Box<QueuedRequest>, Rejection>> {
+    /// Returns the next request that can still start in time.
+    fn next(&self) -> Option<Box<QueuedRequest>> {
         let now = Instant::now();
         let state = &mut *self.state.lock();
-        if let Some(rejection) = self.due_rejection(state, now) {
-            return Some(Err(rejection));
-        }
-        let request = state.queue.pop(now)?;
-        state.prompt_rejections.1 = state.prompt_rejections.1.saturating_add(1);
-        Some(Ok(request))
+        state.remove_expired(now);
+        state.queue.pop(now)
     }
 
-    /// Returns a delayed rejection, or that of an expired request. An idle node has the time for all delayed rejections.
-    fn due_rejection(&self, state: &mut GateState, now: Instant) -> Option<Rejection> {
-        let is_idle = state.queue.len() == 0;
-        if let Some(delayed) = state.delayed.first_entry().filter(|first| is_idle || first.key().0 <= now) {
-            return Some(delayed.remove());
+    /// Earns the rejections of a turn that has taken `duration`, and spends them on the expired requests. A rejection that is due
+    /// is returned in any case.
+    fn end_turn(&self, duration: Duration) -> Vec<Rejection> {
+        let now = Instant::now();
+        let state = &mut *self.state.lock();
+        state.remove_expired(now);
+        let earned = REJECTIONS_PER_TURN + duration.div_duration_f32(TURN_TIME_PER_REJECTION) as usize;
+        state.rejection_credit = (state.rejection_credit + earned).min(REJECTION_CREDIT_MAX);
+        let mut rejections = Vec::new();
+        while let Some(first) = state.expired.first_entry()
+            && (state.rejection_credit > 0 || first.key().0 <= now)
+        {
+            state.rejection_credit = state.rejection_credit.saturating_sub(1);
+            let request = first.remove();
+            let error = self.reject_for_backlog(now - request.deadline().arrived_at);
+            rejections.push((request, error));
         }
-        let request = state.queue.pop_expired(now)?;
-        let error = self.reject_for_backlog(now - request.deadline().arrived_at);
-        Some((request, error))
+        rejections
     }
 
     /// Rejects all further requests, and returns those that are waiting.
     pub(crate) fn close(&self) -> Vec<Rejection> {
         let state = &mut *self.state.lock();
         state.is_closed = true;
-        let queued =
-            std::iter::from_fn(|| state.queue.pop(Instant::now())).map(|request| (request, shutting_down()));
-        queued.chain(std::mem::take(&mut state.delayed).into_values()).collect()
+        let queued = std::iter::from_fn(|| state.queue.pop(Instant::now()));
+        std::mem::take(&mut state.expired)
+            .into_values()
+            .chain(queued)
+            .map(|request| (request, shutting_down()))
+            .collect()
     }
 
     /// Waits until the node's thread serves the next request of a peer's stream.
     pub(crate) async fn take_peer_turn(&self, arrived_at: Instant, slice: &mut TimeSlice) {
         if slice.is_over() || self.processor.is_some() {
             let _waiting = WaitingPeer::new(self, arrived_at);
-            slice.yield_if_over().await;
+            if slice.is_over() {
+                yield_now().await;
+                *slice = TimeSlice::begin();
+            }
             if let Some(processor) = &self.processor {
                 processor.serve().await;
             }
         }
+    }
+
+    fn has_waiting_peers(&self) -> bool {
+        !self.waiting_peers.lock().is_empty()
     }
 
     /// Returns the time for which the oldest waiting request of a peer has waited.
@@ -333,17 +344,15 @@ impl Gate {
         self.waiting_peers.lock().iter().min().map(|&arrived_at| now - arrived_at)
     }
 
-    /// Waits for the requests of peers. Each of them is followed by one rejection, if any is due.
+    /// Waits for the requests of peers. Each of their turns counts as a turn of the gate.
     async fn let_peers_pass(&self, reject: impl Fn(Rejection)) {
-        let has_waiting_peers = || !self.waiting_peers.lock().is_empty();
         let passing = async {
-            while has_waiting_peers() {
+            while self.has_waiting_peers() {
                 self.peer_served.notified().await;
-                let due = self.due_rejection(&mut self.state.lock(), Instant::now());
-                due.into_iter().for_each(&reject);
+                self.end_turn(Duration::ZERO).into_iter().for_each(&reject);
             }
         };
-        if has_waiting_peers() {
+        if self.has_waiting_peers() {
             timeout(PEER_PRIORITY_MAX, passing).await.ok();
         }
     }
@@ -407,12 +416,20 @@ impl Gate {
 }
 
 impl GateState {
-    fn may_reject_promptly(&mut self, now: Instant) -> bool {
-        let (period_start, left) = &mut self.prompt_rejections;
-        if now - *period_start >= REJECTION_PERIOD {
-            (*period_start, *left) = (now, PROMPT_REJECTIONS);
+    /// Returns true if no request waits. The queue's busy period then ends.
+    fn is_idle(&mut self) -> bool {
+        self.queue.end_busy_period_if_empty() && self.expired.is_empty()
+    }
+
+    fn remove_expired(&mut self, now: Instant) {
+        while let Some((number, request)) = self.queue.pop_expired(now) {
+            let due = match *request {
+                // The forwarder needs the rest of the timeout for its own response.
+                QueuedRequest::Forwarded { .. } => now,
+                QueuedRequest::Client(..) => request.deadline().latest_resume(),
+            };
+            self.expired.insert((due, number), request);
         }
-        left.checked_sub(1).map(|rest| *left = rest).is_some()
     }
 }
 
@@ -446,4 +463,80 @@ pub(crate) const fn memory_for(length: usize) -> usize {
 
 pub(crate) fn shutting_down() -> ErrorResponse {
     ErrorResponse::unavailable("this node is shutting down").with_hint("connect to another node")
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use chinwag_protocol::Consistency;
+    use chinwag_protocol::staleness::MaxStaleness;
+    use chinwag_protocol::wire::RequestOptions;
+    use tokio::sync::{mpsc, oneshot};
+    use tokio::time::advance;
+
+    use super::*;
+
+    const TIMEOUT_MS: u32 = 8000;
+
+    fn new_gate() -> Gate {
+        let tasks = TaskGroup::new(Arc::new(quinn::TokioRuntime), mpsc::channel(1).0);
+        Gate::new(&NodeLimits::default(), tasks, None)
+    }
+
+    fn get() -> Request {
+        Request::Get {
+            bucket: None,
+            key: Bytes::new(),
+            options: RequestOptions {
+                consistency: Consistency::One,
+                strict: false,
+                timeout_ms: TIMEOUT_MS,
+                trace: None,
+                staleness: false,
+            },
+            local: false,
+            max_staleness: MaxStaleness::default(),
+            include_metadata: false,
+            session: None,
+            accept_loss: false,
+            entries: Vec::new(),
+        }
+    }
+
+    /// Submits `count` requests for one key, and returns the number of those that are rejected at once.
+    fn submit(gate: &Gate, count: usize) -> usize {
+        let request = || {
+            let ticket = gate.ticket(Deadline::new(Instant::now(), Some(TIMEOUT_MS)), None);
+            QueuedRequest::Client(get(), ClientReply::InProcess { sender: oneshot::channel().0, ticket })
+        };
+        (0..count).filter(|_| gate.submit(request()).is_err()).count()
+    }
+
+    fn rejections_after(gate: &Gate, turn_ms: u64) -> usize {
+        gate.end_turn(Duration::from_millis(turn_ms)).len()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn expired_requests_are_rejected_as_turns_earn_it_and_at_the_latest_before_their_timeout() {
+        let gate = new_gate();
+        assert_eq!(submit(&gate, 1000), 0);
+        advance(Duration::from_millis(4001)).await;
+        assert!(gate.next().is_none());
+        assert_eq!([0, 0, 0, 20].map(|turn_ms| rejections_after(&gate, turn_ms)), [256, 8, 8, 28]);
+        advance(Duration::from_millis(2000)).await;
+        assert_eq!(rejections_after(&gate, 0), 700);
+        assert!(gate.state.lock().is_idle());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_for_which_no_rejection_is_left_may_start_within_a_quarter_of_its_timeout() {
+        let gate = new_gate();
+        assert_eq!(submit(&gate, 3), 0);
+        advance(Duration::from_secs(1)).await;
+        assert_eq!(submit(&gate, 300), 256);
+        assert_eq!(std::iter::from_fn(|| gate.next()).take(10).count(), 10);
+        advance(Duration::from_millis(2001)).await;
+        assert!(gate.next().is_none());
+        assert_eq!(gate.state.lock().expired.len(), 3 + 44 - 10);
+    }
 }

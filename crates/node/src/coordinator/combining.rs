@@ -30,8 +30,8 @@ use crate::gate::Deadline;
 use crate::typed;
 
 /// The pause of a key, for each KiB of its state. All replicas together work on a write for about a
-/// quarter of this time.
-const PAUSE_PER_KIB: Duration = Duration::from_micros(64);
+/// sixth of this time.
+const PAUSE_PER_KIB: Duration = Duration::from_micros(96);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// A write does not wait unless it has this many times the pause left.
 const PAUSES_IN_TIMEOUT_MIN: u32 = 16;

@@ -1,7 +1,8 @@
 //! The queue of the requests that wait for the node's thread. This module has no clock and does no IO.
 //!
 //! The queue has a *lane* for each hash of a key, and the lanes take turns. A key's requests therefore wait for each other, but
-//! delay another key by one request at most (McKenney, "Stochastic Fairness Queueing", 1990).
+//! delay another key by one request at most (McKenney, "Stochastic Fairness Queueing", 1990). Within a lane, the earliest
+//! deadline goes first, so that a long queue does not shut out the requests with short timeouts.
 //!
 //! The queue measures how fast it drains, which includes all other work of the thread and any time without a processor.
 //! From that rate, it predicts the wait of a new request.
@@ -39,18 +40,17 @@ impl Lane {
     }
 }
 
-/// A request's lane, and its number in the order of arrival.
-type Place = (Lane, u64);
+/// The end of a request's timeout, and its number in the order of arrival.
+type Rank = (Instant, u64);
 
 #[derive(Debug)]
 pub(super) struct FairQueue<T> {
-    /// The requests, each with its latest start.
-    requests: BTreeMap<Place, (Instant, Box<T>)>,
-    latest_starts: BTreeSet<(Instant, Place)>,
+    /// The requests of each lane, each with its latest start.
+    lanes: Vec<BTreeMap<Rank, (Instant, Box<T>)>>,
+    latest_starts: BTreeSet<(Instant, Rank, Lane)>,
     arrivals: u64,
     /// The lanes that have requests, beginning with the one whose turn is next.
     turns: VecDeque<Lane>,
-    lane_lengths: Vec<usize>,
     /// For each position in a lane, the number of lanes that have a request there.
     lanes_at_position: Vec<usize>,
     /// `None` while the node has nothing to serve.
@@ -87,18 +87,17 @@ impl WaitLimit {
 impl<T> FairQueue<T> {
     pub(super) fn new() -> Self {
         Self {
-            requests: BTreeMap::new(),
+            lanes: (0..=Lane::PROBES.0).map(|_| BTreeMap::new()).collect(),
             latest_starts: BTreeSet::new(),
             arrivals: 0,
             turns: VecDeque::new(),
-            lane_lengths: vec![0; usize::from(Lane::PROBES.0) + 1],
             lanes_at_position: Vec::new(),
             busy: None,
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.requests.len()
+        self.latest_starts.len()
     }
 
     /// Decides whether a new request may wait in `lane`.
@@ -111,43 +110,48 @@ impl<T> FairQueue<T> {
         let service_time = (now - busy.measured_from) / busy.served.max(1);
         let wait_behind =
             |requests: usize| service_time.saturating_mul(requests.try_into().unwrap_or(u32::MAX));
-        let backlog = wait_behind(self.requests.len());
+        let backlog = wait_behind(self.latest_starts.len());
         let limit = busy.wait_limit.update(backlog, deadline.latest_start_under_load(), now);
         if backlog <= limit {
             return Ok(());
         }
-        let position = self.lane_lengths[usize::from(lane.0)];
+        let position = self.lanes[usize::from(lane.0)].len();
         let wait = wait_behind(self.lanes_at_position.iter().take(position + 1).sum());
         if wait <= limit { Ok(()) } else { Err(wait) }
     }
 
-    pub(super) fn push(&mut self, lane: Lane, request: Box<T>, deadline: Deadline, now: Instant) {
+    /// Adds a request, which expires after `latest_start`.
+    pub(super) fn push(
+        &mut self,
+        lane: Lane,
+        request: Box<T>,
+        deadline: Deadline,
+        latest_start: Instant,
+        now: Instant,
+    ) {
         self.busy.get_or_insert_with(|| BusyPeriod {
             began_at: now,
             measured_from: now,
             served: 0,
             wait_limit: WaitLimit::default(),
         });
-        let length = &mut self.lane_lengths[usize::from(lane.0)];
-        let position = std::mem::replace(length, *length + 1);
+        let position = self.lanes[usize::from(lane.0)].len();
         self.lanes_at_position.resize(self.lanes_at_position.len().max(position + 1), 0);
         self.lanes_at_position[position] += 1;
         if position == 0 {
             self.add_turn(lane);
         }
         self.arrivals += 1;
-        self.latest_starts.insert((deadline.latest_start(), (lane, self.arrivals)));
-        self.requests.insert((lane, self.arrivals), (deadline.latest_start(), request));
+        let rank = (deadline.end(), self.arrivals);
+        self.latest_starts.insert((latest_start, rank, lane));
+        self.lanes[usize::from(lane.0)].insert(rank, (latest_start, request));
     }
 
     /// Removes the request whose turn has come, and counts it as served.
     pub(super) fn pop(&mut self, now: Instant) -> Option<Box<T>> {
-        let Some(lane) = self.turns.pop_front() else {
-            self.busy = None;
-            return None;
-        };
-        let (&first, _) = self.requests.range((lane, 0)..).next()?;
-        let (request, remaining) = self.remove(first)?;
+        let lane = self.turns.pop_front()?;
+        let (&first, _) = self.lanes[usize::from(lane.0)].first_key_value()?;
+        let (request, remaining) = self.remove(lane, first)?;
         if remaining > 0 {
             self.add_turn(lane);
         }
@@ -155,28 +159,34 @@ impl<T> FairQueue<T> {
         Some(request)
     }
 
-    /// Removes a request whose latest start has passed. The request does not use up the turn of its lane.
-    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<Box<T>> {
-        let &(_, place) = self.latest_starts.first().filter(|(latest_start, _)| *latest_start < now)?;
-        let (request, remaining) = self.remove(place)?;
+    /// Removes a request whose latest start has passed, and returns it with its number. The request does not use up the turn of
+    /// its lane.
+    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<(u64, Box<T>)> {
+        let &(_, rank, lane) = self.latest_starts.first().filter(|(latest_start, ..)| *latest_start < now)?;
+        let (request, remaining) = self.remove(lane, rank)?;
         if remaining == 0 {
-            self.turns.retain(|&lane| lane != place.0);
+            self.turns.retain(|&other| other != lane);
         }
-        Some(request)
+        Some((rank.1, request))
+    }
+
+    /// Returns true if the queue is empty, and then forgets the measured rate.
+    pub(super) fn end_busy_period_if_empty(&mut self) -> bool {
+        self.busy.take_if(|_| self.latest_starts.is_empty());
+        self.busy.is_none()
     }
 
     fn add_turn(&mut self, lane: Lane) {
         if lane == Lane::URGENT { self.turns.push_front(lane) } else { self.turns.push_back(lane) }
     }
 
-    /// Returns the request at `place`, and the number of requests that remain in its lane.
-    fn remove(&mut self, place @ (lane, _): Place) -> Option<(Box<T>, usize)> {
-        let (latest_start, request) = self.requests.remove(&place)?;
-        self.latest_starts.remove(&(latest_start, place));
-        let length = &mut self.lane_lengths[usize::from(lane.0)];
-        *length -= 1;
-        self.lanes_at_position[*length] -= 1;
-        Some((request, *length))
+    /// Returns a request, and the number of requests that remain in its lane.
+    fn remove(&mut self, lane: Lane, rank: Rank) -> Option<(Box<T>, usize)> {
+        let requests = &mut self.lanes[usize::from(lane.0)];
+        let (latest_start, request) = requests.remove(&rank)?;
+        self.latest_starts.remove(&(latest_start, rank, lane));
+        self.lanes_at_position[requests.len()] -= 1;
+        Some((request, requests.len()))
     }
 
     fn record_service(&mut self, now: Instant) {
@@ -211,7 +221,11 @@ mod tests {
         fn offer(&mut self, key: &str, timeout_ms: u32) -> bool {
             let (lane, deadline) = (Lane::of_key(key.as_bytes()), Deadline::new(self.now, Some(timeout_ms)));
             let admitted = self.queue.admit(lane, deadline, self.now);
-            admitted.map(|()| self.queue.push(lane, key.to_owned().into(), deadline, self.now)).is_ok()
+            admitted.map(|()| self.push(lane, key, deadline)).is_ok()
+        }
+
+        fn push(&mut self, lane: Lane, name: &str, deadline: Deadline) {
+            self.queue.push(lane, name.to_owned().into(), deadline, deadline.latest_start(), self.now);
         }
 
         fn serve(&mut self, count: usize) -> String {
@@ -221,6 +235,7 @@ mod tests {
                 self.now += SERVICE_TIME;
                 served += &key;
             }
+            self.queue.end_busy_period_if_empty();
             served
         }
     }
@@ -230,7 +245,7 @@ mod tests {
         let mut test = TestQueue::with("aaaab".chars());
         assert_eq!(test.serve(1), "a");
         assert!(test.offer("c", 1000));
-        test.queue.push(Lane::URGENT, "!".to_owned().into(), Deadline::new(test.now, None), test.now);
+        test.push(Lane::URGENT, "!", Deadline::new(test.now, None));
         assert_eq!(test.serve(10), "!bacaa");
         assert!(test.queue.busy.is_none());
     }
@@ -244,8 +259,15 @@ mod tests {
         assert!(test.queue.pop_expired(test.now).is_none());
         assert_eq!(test.serve(1), "x");
         let expired = std::iter::from_fn(|| test.queue.pop_expired(test.now));
-        assert_eq!(String::from_iter(expired.map(|key| *key)), "ab");
+        assert_eq!(String::from_iter(expired.map(|(_, key)| *key)), "ab");
         assert_eq!(test.serve(10), "yaz");
+    }
+
+    #[test]
+    fn request_with_a_short_timeout_passes_the_patient_requests_of_its_key() {
+        let mut test = TestQueue::with(["k"; 3]);
+        test.push(Lane::of_key(b"k"), "!", Deadline::new(test.now, Some(100)));
+        assert_eq!(test.serve(10), "!kkk");
     }
 
     #[test]

@@ -15,13 +15,8 @@ impl WallClock for SystemClock {
     }
 
     #[cfg(target_os = "linux")]
-    fn time_suspended(&self) -> Duration {
-        use rustix::time::{ClockId, clock_gettime};
-
-        let [awake, since_boot] = [ClockId::Monotonic, ClockId::Boottime].map(|clock| {
-            let time = clock_gettime(clock);
-            Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
-        });
-        since_boot.saturating_sub(awake)
+    fn uptime(&self, _origin: tokio::time::Instant) -> Duration {
+        let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
     }
 }

@@ -46,6 +46,10 @@ impl ManualClock {
     pub(crate) fn advance(&self, by: Duration) {
         self.advanced_ms.fetch_add(by.as_millis().try_into().unwrap(), Ordering::Relaxed);
     }
+
+    fn time_suspended(&self) -> Duration {
+        Duration::from_millis(self.advanced_ms.load(Ordering::Relaxed))
+    }
 }
 
 impl WallClock for ManualClock {
@@ -55,8 +59,8 @@ impl WallClock for ManualClock {
         if self.offset_ms < 0 { time - offset } else { time + offset }
     }
 
-    fn time_suspended(&self) -> Duration {
-        Duration::from_millis(self.advanced_ms.load(Ordering::Relaxed))
+    fn uptime(&self, origin: Instant) -> Duration {
+        origin.elapsed() + self.time_suspended()
     }
 }
 

@@ -156,6 +156,10 @@ impl ManualClock {
     pub(crate) fn advance(&self, by: Duration) {
         self.advanced_ms.fetch_add(by.as_millis().try_into().unwrap(), Ordering::Relaxed);
     }
+
+    fn time_suspended(&self) -> Duration {
+        Duration::from_millis(self.advanced_ms.load(Ordering::Relaxed))
+    }
 }
 
 #[derive(Debug)]
@@ -166,13 +170,13 @@ struct NodeClock {
 
 impl WallClock for NodeClock {
     fn now(&self) -> Duration {
-        let time = self.true_time.now() + self.time_suspended();
+        let time = self.true_time.now() + self.manual.time_suspended();
         let offset = Duration::from_millis(self.manual.offset_ms.unsigned_abs());
         if self.manual.offset_ms < 0 { time - offset } else { time + offset }
     }
 
-    fn time_suspended(&self) -> Duration {
-        Duration::from_millis(self.manual.advanced_ms.load(Ordering::Relaxed))
+    fn uptime(&self, origin: Instant) -> Duration {
+        origin.elapsed() + self.manual.time_suspended()
     }
 }
 

@@ -215,7 +215,7 @@ async fn writes_of_a_large_key_wait_for_each_other_but_not_for_a_slow_replica() 
     client.add_members("set", (0..1000).map(|member| member.to_string())).await.unwrap();
     // A write that also reads is not combined.
     let operations = || [TypedOp::AddMembers(vec!["0".into()]), TypedOp::Read];
-    for (round_trip_ms, millis_per_write) in [(2, 4..6), (200, 8..14)] {
+    for (round_trip_ms, millis_per_write) in [(2, 4..6), (200, 12..21)] {
         set_round_trip(&cluster, "a", "bc", round_trip_ms);
         let write = async |number: u64| {
             // The other writes arrive while the first one is being replicated.
