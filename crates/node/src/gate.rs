@@ -53,10 +53,9 @@ const QUEUED_MAX: usize = 1 << 16;
 const TIME_SLICE: Duration = Duration::from_micros(500);
 /// The longest time for which the requests of peers pass one request of a client.
 const PEER_PRIORITY_MAX: Duration = Duration::from_millis(100);
-/// The number of rejections that each turn of the gate's task earns. A whole slice starts many times as many requests.
+/// The number of rejections that each turn of the gate's task earns. A whole slice starts many times as many requests. A long
+/// turn, which has served an expensive request, also earns one rejection for each millisecond.
 const REJECTIONS_PER_TURN: usize = 8;
-/// A long turn, in which the node has served an expensive request, also earns one rejection for each such period.
-const TURN_TIME_PER_REJECTION: Duration = Duration::from_millis(1);
 /// The most rejections that the gate saves up for a burst.
 const REJECTION_CREDIT_MAX: usize = 256;
 pub(crate) const SLOW_DISK: &str = "the node's disk is too slow for the reads that are waiting";
@@ -295,7 +294,7 @@ impl Gate {
         let now = Instant::now();
         let state = &mut *self.state.lock();
         state.remove_expired(now);
-        let earned = REJECTIONS_PER_TURN + duration.div_duration_f32(TURN_TIME_PER_REJECTION) as usize;
+        let earned = REJECTIONS_PER_TURN + duration.as_millis().try_into().unwrap_or(REJECTION_CREDIT_MAX);
         state.rejection_credit = (state.rejection_credit + earned).min(REJECTION_CREDIT_MAX);
         let mut rejections = Vec::new();
         while let Some(first) = state.expired.first_entry()
