@@ -37,7 +37,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 const PAUSES_IN_TIMEOUT_MIN: u32 = 16;
 /// After a combined write with this many parts, the next writes gather for the whole pause.
 const CROWD_MIN: usize = 8;
-/// A put of a smaller value has no pause.
+/// A put of a smaller value waits only if its key is already busy.
 const LARGE_VALUE_BYTES: usize = 16 << 10;
 /// The most operations, members and fields in one combined write, unless a single write has more.
 const NAMES_MAX: usize = 256;
