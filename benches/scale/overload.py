@@ -1,7 +1,7 @@
 """The parts that overload real nodes: with too many requests, one hot key, one busy thread or many watches.
 
-The parts `sweep` and `resend` limit each node's CPU time with a cgroup, and need root and the cpu controller of cgroups
-version 1. The part `sweep` needs matplotlib, and writes overload.svg to the current directory.
+The parts `sweep`, `resend` and `short_timeouts` limit each node's CPU time with a cgroup, and need root and the cpu
+controller of cgroups version 1. The part `sweep` needs matplotlib, and writes overload.svg to the current directory.
 """
 
 import argparse
@@ -17,6 +17,7 @@ import time
 import urllib.request
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -164,10 +165,13 @@ def increment(prefix: str = "counter") -> bytes:
     return b"INCR %s:%d\r\n" % (prefix.encode(), random.randrange(KEYS))
 
 
-def http_put() -> bytes:
-    return b"PUT /v1/buckets/lww/keys/%d HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 1\r\n\r\n1" % random.randrange(
-        KEYS
-    )
+def http_put(timeout_ms: int = TIMEOUT_SECONDS * 1000) -> bytes:
+    path = b"/v1/buckets/lww/keys/%d?timeout=%dms" % (random.randrange(KEYS), timeout_ms)
+    return b"PUT %s HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 1\r\n\r\n1" % path
+
+
+def http_ports(cluster: ScaleCluster) -> list[int]:
+    return [int(node.http_address.partition(":")[2]) for node in cluster.nodes.values()]
 
 
 def resp_ports(cluster: ScaleCluster) -> list[int]:
@@ -190,7 +194,6 @@ def sweep(options: argparse.Namespace, cleanup: ExitStack) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     cluster = ScaleCluster(options.binary, cleanup)
     limit = partial(limited_cpu, cluster, 0.05)
-    http_ports = [int(node.http_address.partition(":")[2]) for node in cluster.nodes.values()]
 
     def over_quic(rate: float | None) -> float:
         flags = f"--rate {rate:.0f} --connections 16" if rate else "--clients 900"
@@ -206,7 +209,7 @@ def sweep(options: argparse.Namespace, cleanup: ExitStack) -> None:
     # Each function returns the successes per second at an offered rate. Without a rate, it measures the capacity.
     protocols = {
         "QUIC": over_quic,
-        "HTTP": partial(over_tcp, http_ports, 9000, http_put),
+        "HTTP": partial(over_tcp, http_ports(cluster), 9000, http_put),
         "Redis protocol": partial(over_tcp, resp_ports(cluster), 90, increment),
     }
     for protocol, successes_at in protocols.items():
@@ -267,6 +270,36 @@ def resend(options: argparse.Namespace, cleanup: ExitStack) -> None:
         "rejections under overload, to the successes", heavy["rejected"] / SECONDS, heavy["ok"] / SECONDS, "/s", None
     )
     report("applied increments without a success, to all applied ones", applied - total["ok"], applied, "", 0.05)
+
+
+def short_timeouts(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Adds 6,000 clients with a timeout of 300 ms to 600 with 5 s, on nodes that have a tenth of a core each."""
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    cluster = ScaleCluster(options.binary, cleanup)
+    ports = http_ports(cluster)
+
+    async def together() -> list[Counter[str]]:
+        loads = closed_loop(ports, 600, 1, http_put), closed_loop(ports, 6000, 1, partial(http_put, 300))
+        return [measured for measured, _ in await asyncio.gather(*loads)]
+
+    with limited_cpu(cluster, 0.1):
+        alone, _ = asyncio.run(closed_loop(ports, 600, 1, http_put))
+        patient, hasty = asyncio.run(together())
+    both = patient + hasty
+    report("HTTP: successes with 5 s, to those alone", patient["ok"] / SECONDS, alone["ok"] / SECONDS, "/s", None)
+    report("HTTP: all successes, to those alone", both["ok"] / SECONDS, alone["ok"] / SECONDS, "/s", None)
+    report("HTTP: failed requests with 5 s, to all", patient.total() - patient["ok"], patient.total(), "", None)
+    report("HTTP: unknown outcomes, to started writes", both["unknown"], both["unknown"] + both["ok"], "", 0.05)
+
+    with limited_cpu(cluster, 0.1), ThreadPoolExecutor() as pool:
+        alone_rate = bench(cluster, "--clients 600")["per_second"]
+        flood = pool.submit(bench, cluster, "--clients 6000 --timeout 300ms", SECONDS + 2)
+        time.sleep(1)
+        beside = bench(cluster, "--clients 600")
+        all_rate = beside["per_second"] + flood.result()["per_second"]
+    report("QUIC: successes with 5 s, to those alone", beside["per_second"], alone_rate, "/s", None)
+    report("QUIC: all successes, to those alone", all_rate, alone_rate, "/s", None)
+    report("QUIC: failed requests with 5 s, to all", beside["failed"], beside["failed"] + beside["succeeded"], "", None)
 
 
 def hot_key(options: argparse.Namespace, cleanup: ExitStack) -> None:
@@ -383,4 +416,4 @@ def many_watches(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("the node's CPU time, to the time", node.cpu_seconds() - cpu_before, time.monotonic() - began, "s", None)
 
 
-PARTS = [sweep, request_cost, resend, hot_key, large_hash, busy_thread, hasty_client, many_watches]
+PARTS = [sweep, request_cost, resend, short_timeouts, hot_key, large_hash, busy_thread, hasty_client, many_watches]

@@ -33,7 +33,6 @@ mod typed;
 
 use std::cell::LazyCell;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::{Name, NodeId};
@@ -558,8 +557,3 @@ pub(crate) fn names(view: &ClusterView, nodes: impl IntoIterator<Item = NodeId>)
 
 /// The timeout of a transfer: the longest possible one, because a transfer fails when it makes no progress.
 pub(crate) const TRANSFER_TIMEOUT_MS: u32 = u32::MAX;
-
-/// Returns the deadline of a request that starts now.
-pub(crate) fn deadline(timeout_ms: u32) -> Instant {
-    Instant::now() + Duration::from_millis(timeout_ms.into())
-}

@@ -11,11 +11,13 @@
 //! A rejection costs processor time too: over HTTP, about half as much as a success. The gate therefore *paces* its rejections.
 //! Each turn of the gate's task earns a few of them. A request for which no rejection is left joins the queue instead. If that
 //! request expires there, its rejection waits for up to three quarters of the timeout, which keeps its client from resending.
+//! A rejection that is due before it has been earned is sent, but keeps one of its stream's request permits until it has been
+//! earned. A client whose timeouts are short therefore slows only its own stream.
 
 mod deadline;
 mod queue;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +29,7 @@ use chinwag_topology::EpochTag;
 pub(crate) use deadline::Deadline;
 use parking_lot::Mutex;
 use queue::{FairQueue, Lane, WaitLimit};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -89,6 +91,8 @@ struct GateState {
     expired: BTreeMap<(Instant, u64), Box<QueuedRequest>>,
     /// The number of rejections that the gate has earned and not sent.
     rejection_credit: usize,
+    /// The request permits of the rejections that the gate has sent and not earned, oldest first.
+    unearned_rejections: VecDeque<OwnedSemaphorePermit>,
     is_closed: bool,
 }
 
@@ -168,6 +172,7 @@ impl Gate {
             queue: FairQueue::new(),
             expired: BTreeMap::new(),
             rejection_credit: REJECTION_CREDIT_MAX,
+            unearned_rejections: VecDeque::new(),
             is_closed: false,
         };
         Self {
@@ -256,9 +261,7 @@ impl Gate {
     pub(crate) async fn run(&self, serve: impl Fn(QueuedRequest), reject: impl Fn(Rejection)) {
         loop {
             let slice = TimeSlice::begin();
-            while !slice.is_over()
-                && let Some(request) = self.next()
-            {
+            while let Some(request) = self.next_in(&slice) {
                 match self.simulate_service(&request).await {
                     Ok(()) => serve(*request),
                     Err(error) => reject((request, error)),
@@ -268,9 +271,9 @@ impl Gate {
                 }
             }
             let rejections = self.end_turn(slice.began_at.elapsed());
-            let has_rejected = !rejections.is_empty();
+            let is_rejecting = !rejections.is_empty() || !self.state.lock().unearned_rejections.is_empty();
             rejections.into_iter().for_each(&reject);
-            if has_rejected || slice.is_over() {
+            if is_rejecting || slice.is_over() {
                 yield_now().await;
             }
             self.let_peers_pass(&reject).await;
@@ -280,9 +283,9 @@ impl Gate {
         }
     }
 
-    /// Returns the next request that can still start in time.
-    fn next(&self) -> Option<Box<QueuedRequest>> {
-        let now = Instant::now();
+    /// Returns the next request that can still start in time, unless `slice` is over.
+    fn next_in(&self, slice: &TimeSlice) -> Option<Box<QueuedRequest>> {
+        let now = Some(Instant::now()).filter(|&now| now < slice.began_at + TIME_SLICE)?;
         let state = &mut *self.state.lock();
         state.remove_expired(now);
         state.queue.pop(now)
@@ -295,13 +298,18 @@ impl Gate {
         let state = &mut *self.state.lock();
         state.remove_expired(now);
         let earned = REJECTIONS_PER_TURN + duration.as_millis().try_into().unwrap_or(REJECTION_CREDIT_MAX);
-        state.rejection_credit = (state.rejection_credit + earned).min(REJECTION_CREDIT_MAX);
+        let repaid = state.unearned_rejections.drain(..earned.min(state.unearned_rejections.len())).count();
+        state.rejection_credit = (state.rejection_credit + earned - repaid).min(REJECTION_CREDIT_MAX);
         let mut rejections = Vec::new();
         while let Some(first) = state.expired.first_entry()
             && (state.rejection_credit > 0 || first.key().0 <= now)
         {
-            state.rejection_credit = state.rejection_credit.saturating_sub(1);
-            let request = first.remove();
+            let mut request = first.remove();
+            if state.rejection_credit > 0 {
+                state.rejection_credit -= 1;
+            } else if let QueuedRequest::Client(_, reply) = &mut *request {
+                state.unearned_rejections.extend(reply.take_permit());
+            }
             let error = self.reject_for_backlog(now - request.deadline().arrived_at);
             rejections.push((request, error));
         }
@@ -312,6 +320,7 @@ impl Gate {
     pub(crate) fn close(&self) -> Vec<Rejection> {
         let state = &mut *self.state.lock();
         state.is_closed = true;
+        state.unearned_rejections.clear();
         let queued = std::iter::from_fn(|| state.queue.pop(Instant::now()));
         std::mem::take(&mut state.expired)
             .into_values()
@@ -417,7 +426,9 @@ impl Gate {
 impl GateState {
     /// Returns true if no request waits. The queue's busy period then ends.
     fn is_idle(&mut self) -> bool {
-        self.queue.end_busy_period_if_empty() && self.expired.is_empty()
+        self.queue.end_busy_period_if_empty()
+            && self.expired.is_empty()
+            && self.unearned_rejections.is_empty()
     }
 
     fn remove_expired(&mut self, now: Instant) {
@@ -520,7 +531,7 @@ mod tests {
         let gate = new_gate();
         assert_eq!(submit(&gate, 1000), 0);
         advance(Duration::from_millis(4001)).await;
-        assert!(gate.next().is_none());
+        assert!(gate.next_in(&TimeSlice::begin()).is_none());
         assert_eq!([0, 0, 0, 20].map(|turn_ms| rejections_after(&gate, turn_ms)), [256, 8, 8, 28]);
         advance(Duration::from_millis(2000)).await;
         assert_eq!(rejections_after(&gate, 0), 700);
@@ -533,9 +544,9 @@ mod tests {
         assert_eq!(submit(&gate, 3), 0);
         advance(Duration::from_secs(1)).await;
         assert_eq!(submit(&gate, 300), 256);
-        assert_eq!(std::iter::from_fn(|| gate.next()).take(10).count(), 10);
+        assert_eq!(std::iter::from_fn(|| gate.next_in(&TimeSlice::begin())).take(10).count(), 10);
         advance(Duration::from_millis(2001)).await;
-        assert!(gate.next().is_none());
+        assert!(gate.next_in(&TimeSlice::begin()).is_none());
         assert_eq!(gate.state.lock().expired.len(), 3 + 44 - 10);
     }
 }

@@ -24,10 +24,10 @@ use super::call::{HandlerFuture, RequestSource};
 use super::problem::{Code, Problem};
 use super::{cors, routes};
 use crate::shared::ByteStream;
-use crate::shared::backlog::{Backlog, BacklogReader};
+use crate::shared::backlog::{Backlog, BacklogReader, InputAge};
 use crate::shared::limits::{
-    CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, RESERVED_PATHS, SHUTDOWN_GRACE,
-    STREAMS_MAX, TRANSFER_TIMEOUT,
+    CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, RESERVED_PATHS, RETRY_DELAY,
+    SHUTDOWN_GRACE, STREAMS_MAX, TRANSFER_TIMEOUT,
 };
 use crate::shared::state::GatewayState;
 
@@ -49,6 +49,8 @@ struct ConnectionActivity {
     /// The number of requests that the client has cancelled recently. They free their HTTP/2 streams for new
     /// requests, but the cluster still works on them.
     cancelled: usize,
+    /// When the last `overloaded` response was ready.
+    overloaded_at: Option<Instant>,
 }
 
 /// A guard that counts a response as in flight.
@@ -66,8 +68,12 @@ pub(crate) async fn serve(
     class: ConnectionClass,
     stream: Box<dyn ByteStream>,
 ) {
-    let activity =
-        Mutex::new(ConnectionActivity { in_flight: 0, last_response_at: Instant::now(), cancelled: 0 });
+    let activity = Mutex::new(ConnectionActivity {
+        in_flight: 0,
+        last_response_at: Instant::now(),
+        cancelled: 0,
+        overloaded_at: None,
+    });
     let (reader, writer) = tokio::io::split(stream);
     let reader = BacklogReader::new(reader);
     let memory = gateway.settings.memory.open_account("http", client_ip);
@@ -114,13 +120,15 @@ impl PendingResponse {
         let version = request.version();
         let is_head = request.method() == Method::HEAD;
         let started_at = Instant::now();
+        let age = self.connection.backlog.age();
+        let overloaded_until = self.connection.earliest_overloaded_response(age);
         let (route, handler_future): (_, HandlerFuture) =
             match self.connection.rejection(request.uri().path()) {
                 None => {
-                    let HttpConnection { gateway, client_ip, memory, backlog, .. } = &*self.connection;
+                    let HttpConnection { gateway, client_ip, memory, .. } = &*self.connection;
                     routes::dispatch(
                         gateway,
-                        RequestSource { host: *client_ip, memory: memory.clone(), age: backlog.age() },
+                        RequestSource { host: *client_ip, memory: memory.clone(), age },
                         request.map(Body::new),
                     )
                 }
@@ -128,6 +136,12 @@ impl PendingResponse {
             };
         async move {
             let response = handler_future.await.unwrap_or_else(Problem::into_response);
+            if response.extensions().get() == Some(&Code::Overloaded) {
+                if let Some(until) = overloaded_until {
+                    Box::pin(self.connection.gateway.stop.run_until_cancelled(sleep_until(until))).await;
+                }
+                self.connection.activity.lock().overloaded_at = Some(Instant::now());
+            }
             let latency = *self.ready_at.insert(Instant::now()) - started_at;
             if response.status() == StatusCode::SERVICE_UNAVAILABLE {
                 self.connection.backlog.record_failure();
@@ -150,6 +164,16 @@ impl HttpConnection {
         }
         (self.activity.lock().cancelled >= CANCELLED_MAX)
             .then(|| Problem::new(Code::TooMuch, "too many requests were canceled on this connection"))
+    }
+
+    /// Enforces `Retry-After`: returns the time before which a request of this `age` is not rejected as `overloaded`, if the
+    /// client has sent it too soon after such a rejection. The node can delay a rejection only within the request's timeout, so
+    /// clients with short timeouts could otherwise keep the node busy with rejections.
+    fn earliest_overloaded_response(&self, age: InputAge) -> Option<Instant> {
+        let overloaded_at = self.activity.lock().overloaded_at?;
+        (overloaded_at..overloaded_at + RETRY_DELAY)
+            .contains(&age.began_at)
+            .then(|| age.began_at + RETRY_DELAY)
     }
 
     /// Applies the handling that all responses share: `HEAD`, memory accounting and common headers.

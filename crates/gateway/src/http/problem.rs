@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::response::json;
+use crate::shared::limits::RETRY_DELAY;
 
 pub(crate) const MEDIA_TYPE: &str = "application/problem+json";
 
@@ -273,15 +274,16 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = (self.code.status(), [(CONTENT_TYPE, MEDIA_TYPE)], json(&self)).into_response();
         let header = match self.code {
-            Code::Unauthorized => Some((WWW_AUTHENTICATE, "Bearer")),
+            Code::Unauthorized => Some((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
             Code::TooMuch
             | Code::Unavailable
             | Code::Overloaded
             | Code::DiskFull
-            | Code::DependencyNotMet => Some((RETRY_AFTER, "1")),
+            | Code::DependencyNotMet => Some((RETRY_AFTER, RETRY_DELAY.as_secs().into())),
             _ => None,
         };
-        response.headers_mut().extend(header.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response.headers_mut().extend(header);
+        response.extensions_mut().insert(self.code);
         response
     }
 }

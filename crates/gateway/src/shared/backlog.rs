@@ -28,7 +28,7 @@ struct BacklogState {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct InputAge {
     /// The time at which the first byte of the backlog was read.
-    began_at: Instant,
+    pub(crate) began_at: Instant,
     /// Whether the backlog has been left unread behind a request that failed. A client that receives successes does not give up.
     was_unread: bool,
 }

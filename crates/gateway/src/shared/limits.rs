@@ -28,6 +28,8 @@ pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// client to close. If the connection closed at once, the client could not tell whether a request that
 /// crossed the close was executed.
 pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+/// The time for which a client is asked to wait before it repeats a rejected HTTP request.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent requests on one HTTP/2 connection.
 pub(crate) const STREAMS_MAX: u32 = 100;
 /// The maximum number of requests that a connection may cancel within [`TRANSFER_TIMEOUT`].

@@ -19,6 +19,11 @@ impl Deadline {
         Self { arrived_at, timeout: Duration::from_millis(timeout_ms.unwrap_or(u32::MAX).into()) }
     }
 
+    /// Creates the deadline of a step that begins now and has a timeout of its own.
+    pub(crate) fn after_ms(timeout_ms: u32) -> Self {
+        Self::new(Instant::now(), Some(timeout_ms))
+    }
+
     /// Creates the deadline of a replica's read or write, whose real timeout the replica does not know.
     pub(crate) fn of_replica_request(arrived_at: Instant) -> Self {
         Self { arrived_at, timeout: 2 * BACKLOG_MAX }

@@ -24,8 +24,9 @@ use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{CallKind, Peers, Topology};
 use crate::context::{BACKLOG_MAX, NodeContext};
-use crate::coordinator::{self, TRANSFER_TIMEOUT_MS};
+use crate::coordinator::TRANSFER_TIMEOUT_MS;
 use crate::counters::Counter;
+use crate::gate::Deadline;
 use crate::replica::{Replica, write_rejection};
 
 /// Marks the response tags of CASPaxos requests. A tag consists of this bit, the proposer's call number, and
@@ -268,7 +269,7 @@ impl PaxosDriver {
         self.rounds.increment();
         let (kind, deadline) = match deadline {
             Some(deadline) => (CallKind::Request, self.origin + deadline),
-            None => (CallKind::Transfer, coordinator::deadline(TRANSFER_TIMEOUT_MS)),
+            None => (CallKind::Transfer, Deadline::after_ms(TRANSFER_TIMEOUT_MS).end()),
         };
         let epoch_tag = view.epoch_tag(key.group());
         let encoded =

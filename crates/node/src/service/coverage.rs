@@ -24,7 +24,7 @@ use crate::cluster::levels::in_zone;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ChangeLogScan, PeerResponse, ScanRequest, ScanResponse};
 use crate::cluster::{RESEND_PAUSE, RpcError};
-use crate::coordinator::deadline;
+use crate::gate::Deadline;
 use crate::replica::DurabilityError;
 
 /// The reason why a primary contributed nothing to a coverage query.
@@ -254,7 +254,7 @@ impl NodeService {
         let mut result = self.plan_coverage(coverage, only)?;
         let view = result.view.clone();
         let bucket = result.bucket.clone();
-        let deadline = deadline(coverage.timeout_ms);
+        let deadline = Deadline::after_ms(coverage.timeout_ms).end();
         let run =
             async |primary, scan| (primary, self.scan_at(&view, primary, &bucket.name, scan, deadline).await);
         let me = self.peers.me;

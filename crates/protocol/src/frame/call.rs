@@ -11,13 +11,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Arrival, EnqueueError, Frame, FrameAdmission, FrameReader, FrameSender, GOODBYE, QueuedFrames,
     SenderHandle, StreamTap, framed,
 };
 use crate::codec::MESSAGE_BYTES_MAX;
+
+/// The delay of [`CallError::Busy`]. A task that retries at once would otherwise never let its thread drain the queue.
+const BUSY_DELAY: Duration = Duration::from_millis(1);
 
 /// With this many queued requests, calls that no task awaits are rejected.
 pub const QUEUED_CALLS_MAX: usize = 16 << 10;
@@ -200,7 +203,7 @@ impl Caller {
     /// Like [`request`](Self::request), for a request that its sender will abandon at `deadline`.
     ///
     /// # Errors
-    /// Also returns [`CallError::Busy`] at once, if earlier requests have been queued for half of the remaining time.
+    /// Also returns [`CallError::Busy`] after a millisecond, if earlier requests have been queued for half of the remaining time.
     pub async fn request_by<T: Serialize>(&self, request: &T, deadline: Instant) -> Result<Bytes, CallError> {
         self.call_with(|call| self.frames.push(call, request, |_, ahead| admit_by(deadline, ahead))).await
     }
@@ -211,8 +214,14 @@ impl Caller {
     ) -> Result<Bytes, CallError> {
         let (sender, response) = oneshot::channel();
         let call = self.calls.register(ResponseTarget::Task(sender))?;
+        if let Err(error) = push(call) {
+            self.calls.pending.lock().waiting.remove(&call);
+            if error == EnqueueError::Full {
+                sleep(BUSY_DELAY).await;
+            }
+            return Err(error.into());
+        }
         let guard = CancelGuard { caller: self, call };
-        push(call)?;
         let response = response.await;
         // The entry was already removed when the result was delivered.
         std::mem::forget(guard);

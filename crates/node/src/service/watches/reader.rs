@@ -25,7 +25,7 @@ use super::{LINGER, NodeService};
 use crate::buckets::bucket_id;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{ChangeLogScan, ScanRequest, ScanResponse};
-use crate::coordinator::deadline;
+use crate::gate::Deadline;
 use crate::service::coverage::{CoverageResult, ScanError, ScanResult, is_selected, placements};
 
 /// A node keeps one scan between requests for this much of its memory for replication. Each scan holds at most one excerpt
@@ -122,7 +122,8 @@ impl<'a> ChangeLogReader<'a> {
         confirm_until: Option<impl Future>,
     ) -> Result<PollResponse, ErrorResponse> {
         let timeout_ms = self.request.changes.coverage.timeout_ms;
-        let (soft_deadline, deadline) = (deadline(timeout_ms / 4), deadline(timeout_ms));
+        let soft_deadline = Deadline::after_ms(timeout_ms / 4).end();
+        let deadline = Deadline::after_ms(timeout_ms).end();
         let mut result = match self.read_quorum(deadline).await {
             Err(_) if !self.request.avoided.is_empty() => {
                 self.request.avoided.clear();
@@ -311,7 +312,14 @@ impl<'a> ChangeLogReader<'a> {
                     .buckets()
                     .and_then(|it| it.bucket(coverage.bucket.as_deref()))
                     .map_err(ScanError::Bucket)?;
-                node.scan_at(&view, primary, &bucket.name, scan, deadline(coverage.timeout_ms)).await
+                node.scan_at(
+                    &view,
+                    primary,
+                    &bucket.name,
+                    scan,
+                    Deadline::after_ms(coverage.timeout_ms).end(),
+                )
+                .await
             };
             tokio::select! {
                 biased;

@@ -125,6 +125,27 @@ async fn small_gets_pass_large_writes_on_a_link_between_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn client_that_retries_at_once_lets_its_send_queue_drain() {
+    let mut cluster = small_cluster().await;
+    let client = remote_clients(&mut cluster, 1).remove(0);
+    client.get("small").await.unwrap();
+    limit(&cluster, "remote", 100);
+    let value = value(VALUE_BYTES);
+    let earlier = join_all((0..40).map(|key| client.put(key.to_string(), value.clone()).into_future()));
+    let retrying = async {
+        sleep(Duration::from_secs(1)).await;
+        let mut rejections = 0;
+        let put = || client.put("late", value.clone()).timeout(Duration::from_millis(100));
+        while put().await.is_err_and(|error| error.to_string().contains("can carry")) {
+            rejections += 1;
+            assert!(rejections < 100_000, "the retries keep the queue from draining");
+        }
+        rejections
+    };
+    assert!(tokio::join!(biased; earlier, retrying).1 > 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn small_gets_pass_large_requests_and_responses_on_a_clients_connection() {
     let mut cluster = small_cluster().await;
     let value = value(VALUE_BYTES);
