@@ -77,7 +77,7 @@ EXPERIMENTS = [
         "how-to/regions.md",
         ["chinwag experiment run three-regions"],
         "chinwag-out/*/report.html",
-        {"regions-stale-reads": "stale reads by run", "regions-read-latency": "read p50 by run"},
+        {"regions-stale-reads": "rates by phase"},
     ),
     Experiment(
         "how-to/compare.md",
@@ -87,7 +87,7 @@ EXPERIMENTS = [
             "chinwag experiment compare 10ms 50ms --html comparison.html",
         ],
         "comparison.html",
-        {"compare-stale-reads": "stale reads by run"},
+        {"compare-stale-reads": "rates by phase"},
     ),
     Experiment(
         "how-to/sweep.md",

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Creates docs/images/report.png, the picture in the README, from the bar charts of the demo's report. Requires Chromium.
+# Creates docs/images/report.png, the picture in the README, from the first chart of the demo's report. Requires Chromium.
 #
 #     docs/picture.sh [BINARY]
 set -euo pipefail
@@ -10,11 +10,11 @@ trap 'rm -rf "$out"' EXIT
 report=$(echo "$out"/*/report.html)
 cat >>"$report" <<'HTML'
 <style>
-  .trio { position: fixed; inset: 0; z-index: 1; margin: 0; padding: 12px 12px 0; background: white; }
-  .export { display: none; }
+  [aria-label="rates by phase"] { position: fixed; inset: 0; z-index: 1; padding: 12px; background: white; }
+  .export, .vega-bindings { display: none; }
 </style>
 HTML
-flags=(--headless --disable-gpu --hide-scrollbars --window-size=900,340 --force-device-scale-factor=2 --virtual-time-budget=5000)
+flags=(--headless --disable-gpu --hide-scrollbars --window-size=900,620 --force-device-scale-factor=2 --virtual-time-budget=5000)
 # Chromium's sandbox does not start as root.
 if [ "$(id -u)" = 0 ]; then flags+=(--no-sandbox); fi
 chromium "${flags[@]}" --screenshot=docs/images/report.png "file://$report"

@@ -7,6 +7,7 @@
 
 use anyhow::Result;
 use chinwag_observer::batch::{BatchRunner, RunCache, RunCounts};
+use chinwag_observer::measures::Measure;
 use chinwag_observer::results::Shard;
 use chinwag_observer::spec::ExperimentFile;
 
@@ -23,7 +24,8 @@ fn main() -> Result<()> {
     let grid = ExperimentFile::parse("read-quorums.toml", SWEEP)?.grid(&[])?;
     let mut runner = BatchRunner::default().with_cache(RunCache::open("chinwag-out/cache")?);
     for point in runner.sweep(&grid, Shard::WHOLE, &mut |_event| {})?.points {
-        println!("R={}: {} of {} reads were stale", point.values[0], point.stale.count, point.stale.n);
+        let stale = point.results.figure(Measure::Stale).proportion();
+        println!("R={}: {} of {} reads were stale", point.values[0], stale.count, stale.n);
     }
     let RunCounts { simulated, cached } = runner.counts();
     println!("runs: {simulated} simulated, {cached} from the cache");

@@ -52,7 +52,8 @@ def main():
     print("| Clients | Nodes | Requests per second | Utilization | Stale |\n|--:|---|--:|--:|--:|")
     for clients in CLIENTS:
         for name, summary in measure(binary, clients).items():
-            busy = f"{100 * summary['utilization']:.0f} %" if summary["utilization"] else ""
+            utilization = summary["results"]["all_seeds"]["whole_run"].get("utilization")
+            busy = f"{100 * utilization['value']:.0f} %" if utilization else ""
             stale = f"{100 * summary['stale']['rate']:.2f} %"
             print(f"| {clients} | {name} | {throughput(summary):,.0f} | {busy} | {stale} |", flush=True)
 

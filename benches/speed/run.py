@@ -139,8 +139,19 @@ def probe_reads(run: Run) -> int:
 
 
 def sweep_reads(run: Run) -> int:
-    seeds = (seed for configuration in run.sweep_results() for seed in configuration["runs"])
-    return sum(seed["reads"] + seed["failed_reads"] + seed["unsent"] for seed in seeds)
+    return sum(sent for configuration in run.sweep_results() for _, _, sent in read_counts(configuration))
+
+
+def read_counts(configuration: Any) -> list[tuple[int, int, int]]:
+    """Returns the stale, the successful, and the sent or unsent reads of each seed, from any release."""
+    if "runs" in configuration:
+        runs = configuration["runs"]
+        return [(it["stale"], it["reads"], it["reads"] + it["failed_reads"] + it["unsent"]) for it in runs]
+    seeds = (seed["whole_run"] for seed in configuration["results"]["seeds"])
+    return [
+        (it["stale"]["count"], it["stale"]["n"], it["failed_reads"]["n"] + it["unsent"]["count"])
+        for it in seeds
+    ]
 
 
 def scenario(name: str) -> str:
@@ -226,10 +237,13 @@ def paired_p_value(differences: list[float]) -> float:
 def stale_rates(binary: Path) -> dict[tuple[str, float], list[float]]:
     """Returns the stale rate of each seed, for each delay and loss of the fidelity grid."""
     with execute(binary, FIDELITY, scenario("sweeps/staleness")) as run:
-        return {
-            (cell["latency"]["fixed"], cell["drop"]): [seed["stale"] / seed["reads"] for seed in cell["runs"]]
-            for cell in run.sweep_results()
-        }
+        rates = {}
+        for cell in run.sweep_results():
+            links = cell["configuration"]["scenario"]["links"]
+            rates[links["latency"]["fixed"], links.get("drop", 0.0)] = [
+                stale / reads for stale, reads, _ in read_counts(cell)
+            ]
+        return rates
 
 
 def compare_fidelity(old_binary: Path, new_binary: Path) -> bool:

@@ -77,6 +77,12 @@ def adapter(name: str) -> str:
     return "exec:" + shlex.join([sys.executable, str(ROOT / "crates/adapters/python" / f"{name}_adapter.py")])
 
 
+def without_wait(store: str) -> str:
+    """Returns the store for a run whose verdict on convergence does not matter."""
+    script = HERE / "garage_without_wait.py"
+    return "exec:" + shlex.join([sys.executable, str(script)]) if store == "garage" else store
+
+
 def target(store: str) -> str:
     """Prefers the checkout's adapter to the binary's copy, so that an edit needs no rebuild."""
     return adapter(store) if store in BUNDLED_ADAPTERS else store

@@ -59,6 +59,22 @@ async fn only_delayed_replicas_are_stale_in_both_data_models() {
 
 #[cfg(feature = "long")]
 #[tokio::test]
+async fn versions_of_a_store_decide_every_stale_read_and_every_lost_update() {
+    let arguments = "experiment run --nodes 3 --records 1 --closed --clients 4 --workload f --duration 500ms \
+                     --consistency replica --set links.latency=20ms --json --store";
+    let summary = run_toy(arguments, "ordered").await.0.json();
+    let ordered = &summary["results"]["all_seeds"]["whole_run"];
+    for measure in ["stale", "lost"] {
+        assert!(
+            ordered[measure]["count"].as_u64() > Some(0) && ordered[measure]["uncertain"] == 0,
+            "{ordered}"
+        );
+    }
+    assert_eq!(ordered["lost_to_unknown_cause"]["count"], 0);
+}
+
+#[cfg(feature = "long")]
+#[tokio::test]
 async fn failed_adapter_ends_the_run_and_keeps_the_history() {
     let check = async |(failure, message)| {
         let (output, directory) = run_toy(&format!("{RUN} --duration 10m --store"), failure).await;

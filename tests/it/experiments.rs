@@ -57,27 +57,27 @@ async fn demo_shows_the_trade_off_on_one_screen() {
     assert!(text.contains("With `strict_quorum`, no read was stale"), "{text}");
 
     let summary = run(&directory, "experiment report --format json").await.json();
-    let [one, sloppy, strict] = [0, 1, 2].map(|index| &summary["treatments"][index]["repetitions"]);
+    let [one, sloppy, strict, bounded] =
+        [0, 1, 2, 3].map(|index| &summary["treatments"][index]["results"]["all_seeds"]["whole_run"]);
     let count = |value: &Value| value.as_u64().unwrap();
     let failed = |run: &Value| count(&run["failed"]["count"]);
     assert!(count(&one["stale"]["count"]) > 0 && count(&sloppy["stale"]["count"]) > 0, "{text}");
     assert_eq!(count(&strict["stale"]["count"]), 0);
     assert!(failed(one) * 100 < count(&one["failed"]["n"]), "clients fail over: {text}");
     assert!(failed(strict) > failed(sloppy), "{text}");
-    let bounded = &summary["treatments"][3]["repetitions"];
-    let stalest_ms = |run: &Value| run["stalest_ms"].as_f64().unwrap();
+    let stalest_ms = |run: &Value| run["stalest_ms"]["value"].as_f64().unwrap();
     assert!(stalest_ms(bounded) <= 500.0 && stalest_ms(one) > 500.0, "{text}");
     assert!(text.contains("stalest read") && text.contains("6 keys, 30 operations per second"), "{text}");
     assert_eq!(text.matches("14-17 s: network partition").count(), 2, "{text}");
     let full = run(&directory, "experiment report --html copy.html").await;
-    assert!(text.lines().skip(1).take(20).all(|line| full.text().contains(line)), "{}", full.text());
+    assert!(text.lines().skip(1).take(18).all(|line| full.text().contains(line)), "{}", full.text());
     assert!(std::fs::read_to_string(directory.path().join("copy.html")).unwrap().contains("17-20 s: healed"));
-    assert!(text.contains("seeds 42 to 46") && text.contains("95 % interval"), "{text}");
+    assert!(text.contains("seeds 42 to 46") && text.contains("95 % confidence intervals"), "{text}");
     assert!(only_run(&directory, "chinwag-out").join("one/history-46.jsonl").exists());
 
     // The terminal, the report and the summary use the names that --consistency accepts.
     let levels = ["one", "quorum", "strict_quorum", "quorum_within_500ms"];
-    assert!(text.lines().any(|line| line.split_whitespace().eq(levels)), "{text}");
+    assert!(text.lines().any(|line| line.split_whitespace().skip(4).eq(levels)), "{text}");
     let page = std::fs::read_to_string(only_run(&directory, "chinwag-out").join("report.html")).unwrap();
     for (index, level) in levels.into_iter().enumerate() {
         assert_eq!(summary["treatments"][index]["treatment"], level);
@@ -86,11 +86,9 @@ async fn demo_shows_the_trade_off_on_one_screen() {
     }
 
     let comparison = run(&directory, "experiment compare chinwag-out --json").await.json();
-    let stale = &comparison["groups"][0]["differences"][6];
-    assert_eq!(
-        [&stale["run"], &stale["metric"], &stale["verdict"]],
-        ["strict_quorum", "stale_rate", "lower"]
-    );
+    let mut differences = comparison["groups"][0]["differences"].as_array().unwrap().iter();
+    let stale = differences.find(|it| it["run"] == "strict_quorum" && it["measure"] == "stale").unwrap();
+    assert_eq!(stale["verdict"], "lower");
 }
 
 #[tokio::test]
@@ -140,7 +138,7 @@ async fn each_preset_works_in_each_command_and_states_its_limits() {
         }
     }
     for (flags, expected) in [
-        ("--like riak", "`garage`"),
+        ("--like riak", "choose garage"),
         ("--like garage --guarantee causal", "without --like"),
         ("--like cassandra --kind siblings", "--like cassandra, which sets `timestamps`"),
         ("--like garage --store redis", "without --store"),
@@ -217,4 +215,25 @@ async fn simulated_treatments_run_at_once_and_leave_no_files_when_interrupted() 
     wait_until("the command has exited", async || satisfied(process.try_wait().is_some(), ())).await;
     assert_eq!(process.try_wait().unwrap().code(), Some(2));
     assert_eq!(runs().next(), None);
+}
+
+#[cfg(feature = "long")]
+#[tokio::test]
+async fn each_command_of_the_guide_on_lost_writes_prints_its_table() {
+    let guide = include_str!("../../docs/how-to/lost-writes.md").replace(" \\\n    ", " ").replace('\'', "");
+    let examples = Vec::from_iter(guide.split("```text\n$ chinwag ").skip(1));
+    assert_eq!(examples.len(), 3);
+    // A harmless change of the simulation alters the figures, but not the rows, nor which counts are zero.
+    let shape = |table: &str| {
+        let row = |line: &str| {
+            (line.split("  ").find(|it| !it.is_empty()).map(str::to_owned), line.contains(" 0 % "))
+        };
+        Vec::from_iter(table.lines().map(row))
+    };
+    for example in examples {
+        let (command, table) = example.split_once("\n```").unwrap().0.split_once('\n').unwrap();
+        let output = run(&TempDir::new().unwrap(), command).await;
+        let text = output.text().split("\nReport: ").next().unwrap();
+        assert!(text.split("\n\n").any(|printed| shape(printed) == shape(table)), "{output:?}");
+    }
 }

@@ -230,7 +230,7 @@ fn gateway_protocols_are_independent_and_have_no_import_cycles() {
 const EXPERIMENT_LAYERS: &[&[&str]] = &[
     &["error", "live_stats", "placement", "regions", "time"],
     &["divergence", "events", "tracing"],
-    &["recorder", "traffic"],
+    &["losses", "recorder", "traffic"],
     &["store_client"],
     &["convergence", "results", "routing", "typed"],
     &["agreement", "cluster"],

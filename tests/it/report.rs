@@ -103,16 +103,21 @@ async fn assert_charts_work(page: &Path) {
         files.iter().all(|(_, contents)| !contents.contains("light-dark(") && !contents.contains("var("))
     );
     let file = |name: &str| &files.iter().find(|file| file.0 == name).expect(name).1;
-    let svg = file("stale-reads-over-time.svg");
+    assert_eq!(files[0].0, "rates-by-phase.svg");
+    assert!(
+        files[0].1.contains("2-6 s: down") && files[0].1.contains("mark-rule"),
+        "the bars have error bars"
+    );
+    let svg = file("failed-requests-over-time.svg");
     assert!(svg.starts_with("<svg xmlns=") && svg.contains("mark-line"), "{svg}");
     assert_eq!(svg.matches(">crash</text>").count(), 2, "the band and the legend are labelled");
-    let csv = file("stale-reads-over-time.csv");
-    assert!(csv.starts_with("series,time (s),stale reads (%),") && csv.lines().count() > 50, "{csv}");
+    let csv = file("failed-requests-over-time.csv");
+    assert!(csv.starts_with("series,time (s),failed requests (%),") && csv.lines().count() > 50, "{csv}");
 
     assert_eq!(browser.evaluate("document.body.innerText.includes('`')").await, false);
 
     let point =
-        "document.querySelector('[aria-label=\"stale reads over time\"] .role-mark.mark-symbol path')";
+        "document.querySelector('[aria-label=\"failed requests over time\"] .role-mark.mark-symbol path')";
     browser
         .evaluate(&format!("{point}.dispatchEvent(new PointerEvent('pointermove', {{ bubbles: true }}))"))
         .await;
@@ -135,8 +140,9 @@ async fn runs_are_compared_and_their_charts_render_and_export() {
     let output = CommandOutput::run(command.arg(&all).arg("--html").arg(&page), &[]).await;
     assert!(output.text().contains("settings that differ"), "{output:?}");
     let comparison = CommandOutput::run(command.arg("--json"), &[]).await.json();
-    let read_median = &comparison["groups"][0]["differences"][2];
-    assert_eq!([&read_median["metric"], &read_median["verdict"]], ["read_p50_ms", "higher"], "{comparison}");
+    let mut differences = comparison["groups"][0]["differences"].as_array().unwrap().iter();
+    let read_median = differences.find(|it| it["measure"] == "read_p50_ms").unwrap();
+    assert_eq!(read_median["verdict"], "higher", "{comparison}");
 
     assert_charts_work(&one.join("report.html")).await;
     assert_charts_work(&page).await;
@@ -189,8 +195,8 @@ async fn every_output_format_can_be_regenerated_from_the_summary() {
     assert_eq!(output.code, Some(5), "{output:?}");
     assert!(output.stderr.contains("failed: stale.n is"), "{output:?}");
     let csv = String::from_utf8(output.stdout).expect("text");
-    assert!(csv.starts_with("level,metric,unit,value,low,high,n,treatment\n"), "{csv}");
-    assert!(csv.lines().all(|line| line.split(',').count() == 8), "{csv}");
+    assert!(csv.starts_with("configuration,seed,phase,measure,value,"), "{csv}");
+    assert!(csv.lines().all(|line| line.split(',').count() == 11), "{csv}");
 
     let summary = results.join("summary.json");
     let mut regenerated = std::collections::BTreeMap::new();

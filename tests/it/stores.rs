@@ -121,7 +121,7 @@ async fn running_cluster_is_measured_with_strict_quorums_guarantees_and_many_rec
     command.args(flags.split(' ')).arg("--secret").arg(cluster.secret_path());
     let summary = CommandOutput::run(command.current_dir(directory.path()), &[]).await.json();
     assert_eq!(summary["configuration"]["strict"], true);
-    assert_eq!(summary["convergence"]["keys"], 300);
+    assert!(summary["converged_after_ms"].is_number(), "{summary}");
     assert_eq!(summary["stale"]["rate"], 0.0);
     assert!(summary["repairs"].is_null() && summary["failure_detector"].is_null(), "{summary}");
     assert!(summary["sessions"].is_object(), "{summary}");

@@ -138,7 +138,7 @@ async fn advise_picks_the_cheapest_sufficient_configuration_or_exits_with_5() {
     assert!(cheaper.iter().all(|it| it["first_replica"] == (it["verdict"] == "meets")), "{report}");
     assert_eq!((&chosen["n"], &chosen["verdict"]), (&json!(3), &json!("meets")), "{report}");
     assert!(report["command"].as_str().unwrap().contains("--only 3,"), "{report}");
-    assert_eq!(chosen["availability"], json!(1.0), "{report}");
+    assert_eq!(chosen["results"]["all_seeds"]["whole_run"]["failed"]["count"], 0, "{report}");
 
     workspace.run(&format!("{advise} --r 2"), 2, &["--r ", "chinwag experiment sweep"]).await;
     workspace.run(&format!("{advise} --kind register"), 2, &["registers"]).await;

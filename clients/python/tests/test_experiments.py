@@ -46,16 +46,24 @@ def test_sweep_agrees_with_quorum_theory_and_with_the_command(capsys: pytest.Cap
     result = experiments.sweep("quiet", SMALL | {"strict": True, "w": 1}, over={"r": [1, 3, 4]}, seeds=2)
     one, every = result.configurations.to_dict("records")
     # With R + W > N, no read is stale. A read of all replicas takes a round trip, and a local read does not.
-    assert every["stale"] == 0 and every["reads"] > 0 and one["stale"] > 0
+    assert every["stale_count"] == 0 and every["stale_n"] > 0 and one["stale_count"] > 0
     assert every["read_p50_ms"] == pytest.approx(2 * 20, abs=0.5) and one["read_p50_ms"] < 1
 
     command = run_command("sweep", "--strict", "--w=1", "--set=sweep.r=[1,3]", "--seeds=2", "--json")
     lines = [json.loads(line) for line in command.stdout.splitlines()]
-    for name in ("consistency", "write_consistency", "stale_rate", "low", "high"):
-        assert result.configurations[name].tolist() == pytest.approx([line[name] for line in lines])
-    assert result.runs[["configuration", "seed", "stale"]].to_numpy().tolist() == [
-        [index, run["seed"], run["stale"]] for index, line in enumerate(lines) for run in line["runs"]
+    assert result.configurations["replication.r"].tolist() == [1, 3]
+    for column, name in {"stale_rate": "value", "stale_low": "low", "stale_high": "high"}.items():
+        figures = [line["results"]["all_seeds"]["whole_run"]["stale"] for line in lines]
+        assert result.configurations[column].tolist() == [figure[name] for figure in figures]
+    assert result.runs[["configuration", "seed", "stale_count"]].to_numpy().tolist() == [
+        [index, run["seed"], run["whole_run"]["stale"]["count"]]
+        for index, line in enumerate(lines)
+        for run in line["results"]["seeds"]
     ]
+    columns = ["measure", "value", "low", "high", "uncertain", "n", "is_lower_bound"]
+    exported = pd.read_csv(result.report.with_name("results.csv"))
+    table, exported = (it[columns].sort_values(columns, ignore_index=True) for it in (result.table, exported))
+    pd.testing.assert_frame_equal(table, exported)
     note = "note: combinations skipped because R or W exceeds N: 1"
     assert note in result.output and note in capsys.readouterr().err
     assert result.configurations["failed_rate"].dtype == float
@@ -66,7 +74,7 @@ def test_phases_divide_the_requests_of_all_seeds(repeat: int) -> None:
     steps = [{"at": "200ms", "pause": {"node": "node0", "for": "200ms"}}]
     result = experiments.run("quiet", SMALL | {"r": "one", "step": steps}, repeat=repeat)
     assert list(result.phases["name"]) == ["no faults", "node0 is paused", "no faults"]
-    assert list(result.phases["agreement_after_ms"].notna()) == [False, False, True]
+    assert list(result.phases["recovery_ms"].notna()) == [False, False, True]
     for column in ("stale_count", "stale_n", "failed_n"):
         assert result.phases[column].sum() == result.summary.loc["one", column]
 
@@ -76,7 +84,7 @@ def test_run_covers_all_seeds_as_the_command_does() -> None:
     command = run_command("run", "--consistency=one,strict_quorum", "--repeat=2", "--json")
     assert list(result.summary.index) == ["one", "strict_quorum"]
     for treatment in json.loads(command.stdout)["treatments"]:
-        for name, value in treatment["repetitions"]["stale"].items():
+        for name, value in treatment["stale"].items():
             assert result.summary.loc[treatment["treatment"], f"stale_{name}"] == value
     assert result.summary["stale_count"].gt(0).tolist() == [True, False]
     assert result.report.is_file()
@@ -130,6 +138,7 @@ def test_python_values_reach_the_program() -> None:
         "name": 'a "naïve" name 🕰',
         "duration": pd.Timedelta(seconds=1),
         "timeout": np.timedelta64(250, "ms"),
+        "read_fanout": "nearest",
         "speculative_retry": timedelta(microseconds=1500),
         "n": np.float64(2),
         "rate": np.int64(20),
@@ -246,11 +255,13 @@ def test_notebook_draws_a_figure_that_supports_its_conclusion() -> None:
     assert sum("image/png" in output.get("data", {}) for output in outputs) == 1
 
     [results] = Path("chinwag-out").glob("*/results.csv")
-    rows = pd.read_csv(results)
+    index = ["replication.r", "replication.write_consistency", "links.drop"]
+    rows = pd.read_csv(results).query("seed == 'all'").pivot(index=index, columns="measure", values="value")
+    rows = rows.reset_index()
     replicas = rows["replication.r"] + rows["replication.write_consistency"]
     neither, one_side, both = (rows[replicas == count] for count in (2, 3, 4))
-    assert both["stale"].sum() == one_side.query("drop == 0")["stale"].sum() == 0
-    assert 0 < one_side["stale_rate"].max() < neither["stale_rate"].min() / 2
+    assert both["stale"].sum() == one_side.query("`links.drop` == 0")["stale"].sum() == 0
+    assert 0 < one_side["stale"].max() < neither["stale"].min() / 2
     assert one_side["mean_ms"].mean() == pytest.approx(both["mean_ms"].mean() / 2, rel=0.1)
 
 

@@ -97,17 +97,13 @@ def test_latencies_and_failures_are_those_that_the_device_sees() -> None:
             await client.put("key", "unsent")
 
     summary = run_clients(clients, seeds=3).summary.iloc[0]
-    assert list(summary[["failed_count", "failed_uncertain", "failed_n", "writes_censored"]]) == [
-        3,
-        3,
-        1206,
-        6,
-    ]
+    assert list(summary[["failed_count", "failed_uncertain", "failed_n"]]) == [3, 3, 1206]
+    assert summary["write_p50_ms_is_lower_bound"] and not summary["read_p50_ms_is_lower_bound"]
     # The seeds' means are 20, 40 and 60 ms. Student's t for two degrees of freedom is 4.303.
-    latencies = summary[["reads_p50_ms", "reads_p99_ms", "reads_mean_ms", "reads_mean_high_ms"]]
+    latencies = summary[["read_p50_ms", "read_p99_ms", "read_mean_ms", "read_mean_ms_high"]]
     assert list(latencies) == pytest.approx([40, 60, 40, 40 + 4.303 * 20 / 3**0.5], abs=0.01)
     # The offline device has made two attempts of one second each.
-    assert summary["writes_mean_ms"] == pytest.approx((2 + 2000) / 2, abs=10)
+    assert summary["write_mean_ms"] == pytest.approx((2 + 2000) / 2, abs=10)
 
 
 def test_skip_neither_fails_nor_lengthens_a_request() -> None:
@@ -119,7 +115,7 @@ def test_skip_neither_fails_nor_lengthens_a_request() -> None:
 
     summary = run_clients(clients, seeds=1, cluster="a kind=lww").summary.iloc[0]
     # The first put takes two round trips, because the bucket rejects its idempotency key.
-    assert summary["writes_mean_ms"] == pytest.approx(1400 + 1400 / summary["writes_n"], abs=1)
+    assert summary["write_mean_ms"] == pytest.approx(1400 + 1400 / summary["failed_writes_n"], abs=1)
 
 
 def test_error_of_a_task_that_is_never_awaited_fails_the_run() -> None:
@@ -171,7 +167,7 @@ def test_operation_has_the_figures_that_the_application_sees() -> None:
     run = run_clients(fall_back, cluster="a b c kind=lww latency=30ms", seeds=1).runs.iloc[0]
     stale, seconds = run["result"]
     assert (run["stale_count"], run["stale_n"], run["failed_n"]) == (stale, 6, 12) and stale == 3
-    assert run["reads_mean_ms"] == pytest.approx(1000 * seconds / 6, abs=0.01)
+    assert run["read_mean_ms"] == pytest.approx(1000 * seconds / 6, abs=0.01)
 
 
 def test_operation_fails_only_if_its_block_raises_and_must_see_its_own_write() -> None:
@@ -188,7 +184,13 @@ def test_operation_fails_only_if_its_block_raises_and_must_see_its_own_write() -
             assert (await b.get("key")).value is None
 
     total = run_clients(clients, cluster="a b c latency=50ms", seeds=1).summary.iloc[0]
-    assert list(total[["failed_count", "failed_n", "stale_count", "stale_n", "writes_n"]]) == [1, 3, 1, 2, 1]
+    assert list(total[["failed_count", "failed_n", "stale_count", "stale_n", "failed_writes_n"]]) == [
+        1,
+        3,
+        1,
+        2,
+        1,
+    ]
 
 
 def test_experiment_supplies_the_cluster_the_links_and_the_faults() -> None:

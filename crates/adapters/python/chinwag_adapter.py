@@ -159,6 +159,8 @@ class Request:
     """The value of a put."""
     context: str | None = None
     """For a write in the siblings model, the context of an earlier get."""
+    store_order: int | None = None
+    """The adapter may assign the store's version or timestamp of the value that it has written or read."""
 
 
 @dataclass(frozen=True)
@@ -553,12 +555,13 @@ class _Session:
                 result = await getattr(self.adapter, op)(request)
         except Exception as error:
             return _failure(error)
+        order = {} if request.store_order is None else {"store_order": request.store_order}
         if op != "get":
-            return {}
+            return order
         if isinstance(result, Siblings):
-            return asdict(result)
+            return asdict(result) | order
         if isinstance(result, str | None):
-            return {"values": [] if result is None else [result]}
+            return {"values": [] if result is None else [result]} | order
         raise TypeError(f"`get` returned {type(result).__name__} instead of str, Siblings or None")
 
 

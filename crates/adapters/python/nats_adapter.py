@@ -98,6 +98,7 @@ class Nats(ManagedAdapter):
             if error.err_code in (None, NO_MESSAGE_FOUND):
                 return None
             raise
+        request.store_order = message.seq
         return None if KV_OP in (message.headers or {}) else (message.data or b"").decode()
 
     async def put(self, request: Request) -> None:
@@ -109,13 +110,14 @@ class Nats(ManagedAdapter):
     async def publish(self, request: Request, payload: bytes, headers: dict[str, str] | None) -> None:
         # A disconnected client buffers the write, and sends it after the reconnect even if it has timed out.
         try:
-            await (
+            acknowledgment = await (
                 self.clients[request.node]
                 .jetstream()
                 .publish(self.subject(request), payload, headers=headers)
             )
         except NoStreamResponseError as error:
             raise NotApplied(error) from error
+        request.store_order = acknowledgment.seq
 
     async def close(self) -> None:
         if self.needs_cleanup:

@@ -76,6 +76,7 @@ pub use play::{NodeSupervisor, PlayError, play};
 pub use relay::TcpRelay;
 pub use scenario::{
     RingAction, Scenario, ScenarioAction, ScenarioError, ScenarioPhase, ScenarioProblem, ScenarioStep,
+    StepKind,
 };
 pub use selector::NodeSelector;
 pub use sim::{SimNet, SimRuntime, SimSocket, SimStats, SimulationSettings};

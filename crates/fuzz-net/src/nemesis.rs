@@ -8,6 +8,7 @@ pub(crate) use draw::DrawContext;
 
 use crate::duration::{self, human};
 use crate::faults::probability;
+use crate::scenario::StepKind;
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -228,9 +229,25 @@ impl Nemesis {
             )
     }
 
-    /// Returns true if the nemesis may generate a disk fault.
-    pub(crate) fn has_disk_faults(&self) -> bool {
-        self.disk.is_some() || self.outage.is_some() || self.crash.is_some_and(|crash| crash.power_loss > 0.0)
+    /// Returns true if the nemesis may generate a step of this kind.
+    pub(crate) fn generates(&self, kind: StepKind) -> bool {
+        match kind {
+            StepKind::Links => self.links.is_some(),
+            StepKind::Partition => self.partition.is_some(),
+            StepKind::Block => self.block.is_some(),
+            StepKind::Crash => self.crash.is_some() || self.outage.is_some(),
+            StepKind::LoseDisk => self.crash.is_some_and(|crash| crash.lose_disk > 0.0),
+            StepKind::Pause => self.pause.is_some(),
+            StepKind::Slow => false,
+            StepKind::ClockSkew => self.clock_skew.is_some(),
+            StepKind::ClockJump => self.clock_jump.is_some(),
+            StepKind::Ring => self.ring.is_some(),
+            StepKind::Disk => {
+                self.disk.is_some()
+                    || self.outage.is_some()
+                    || self.crash.is_some_and(|crash| crash.power_loss > 0.0)
+            }
+        }
     }
 }
 

@@ -11,11 +11,34 @@ use crate::selector::NodeSelector;
 pub(crate) struct FaultPlan {
     /// The last rule that matches a link wins.
     rules: Vec<LinkRule>,
-    partition: Vec<BTreeSet<String>>,
-    blocks: Vec<(NodeSelector, NodeSelector)>,
+    cuts: Cuts,
+    /// The cuts that have ended, but whose links the nodes do not use again yet.
+    reconnecting: BTreeMap<Reconnection, Cuts>,
     unplugged: BTreeSet<String>,
+    /// The nodes whose links stay open while they are unplugged.
+    relayed: BTreeSet<String>,
     /// The end of each node's pause, in nanoseconds. Entries remain after the pause has ended.
     paused_until_ns: BTreeMap<String, u64>,
+}
+
+/// A network partition, and links that are blocked in one direction.
+#[derive(Debug, Clone, Default)]
+struct Cuts {
+    partition: Vec<BTreeSet<String>>,
+    blocks: Vec<(NodeSelector, NodeSelector)>,
+}
+
+/// Identifies some links that stay blocked until their nodes have reconnected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Reconnection(usize);
+
+impl Cuts {
+    fn separate(&self, from: &str, to: &str) -> bool {
+        let is_grouped = |node| self.partition.iter().any(|group| group.contains(node));
+        let are_together = self.partition.iter().any(|group| group.contains(from) && group.contains(to));
+        (is_grouped(from) && is_grouped(to) && !are_together)
+            || self.blocks.iter().any(|(sources, targets)| sources.contains(from) && targets.contains(to))
+    }
 }
 
 #[derive(Debug)]
@@ -37,19 +60,43 @@ impl FaultPlan {
     }
 
     pub(crate) fn partition(&mut self, groups: Vec<BTreeSet<String>>) {
-        self.partition = groups;
+        self.cuts.partition = groups;
     }
 
     pub(crate) fn block(&mut self, from: &NodeSelector, to: &NodeSelector) {
         let block = (from.clone(), to.clone());
-        if !self.blocks.contains(&block) {
-            self.blocks.push(block);
+        if !self.cuts.blocks.contains(&block) {
+            self.cuts.blocks.push(block);
         }
     }
 
     pub(crate) fn heal(&mut self) {
-        self.partition.clear();
-        self.blocks.clear();
+        self.cuts = Cuts::default();
+    }
+
+    /// Keeps all links of `node` blocked, or without a node, the links that a network partition or a block cuts now.
+    pub(crate) fn begin_reconnection(&mut self, node: Option<&str>) -> Reconnection {
+        let cuts = node.map_or_else(
+            || self.cuts.clone(),
+            |node| {
+                let node = NodeSelector::nodes([node]);
+                Cuts {
+                    partition: Vec::new(),
+                    blocks: vec![(node.clone(), NodeSelector::All), (NodeSelector::All, node)],
+                }
+            },
+        );
+        let id = Reconnection(self.reconnecting.last_key_value().map_or(0, |(last, _)| last.0 + 1));
+        self.reconnecting.insert(id, cuts);
+        id
+    }
+
+    pub(crate) fn end_reconnection(&mut self, id: Reconnection) {
+        self.reconnecting.remove(&id);
+    }
+
+    pub(crate) fn set_relayed(&mut self, node: &str) {
+        self.relayed.insert(node.to_owned());
     }
 
     /// Disconnects the node from the network, and ends its pause.
@@ -73,10 +120,13 @@ impl FaultPlan {
     }
 
     pub(crate) fn is_blocked(&self, from: &str, to: &str) -> bool {
-        self.is_unplugged(from)
-            || self.is_unplugged(to)
-            || self.partition_separates(from, to)
-            || self.blocks.iter().any(|(sources, targets)| sources.contains(from) && targets.contains(to))
+        self.is_offline(from)
+            || self.is_offline(to)
+            || self.reconnecting.values().chain([&self.cuts]).any(|cuts| cuts.separate(from, to))
+    }
+
+    fn is_offline(&self, node: &str) -> bool {
+        self.is_unplugged(node) && !self.relayed.contains(node)
     }
 
     pub(crate) fn is_unplugged(&self, node: &str) -> bool {
@@ -86,13 +136,6 @@ impl FaultPlan {
     /// Returns the end of the node's pause, or 0 if no pause is recorded.
     pub(crate) fn paused_until_ns(&self, node: &str) -> u64 {
         self.paused_until_ns.get(node).copied().unwrap_or_default()
-    }
-
-    /// Returns true if each node is in some group and no group contains both.
-    fn partition_separates(&self, a: &str, b: &str) -> bool {
-        let grouped = |node| self.partition.iter().any(|group| group.contains(node));
-        let together = self.partition.iter().any(|group| group.contains(a) && group.contains(b));
-        grouped(a) && grouped(b) && !together
     }
 }
 

@@ -9,8 +9,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::clock::ClockOffset;
 use crate::disk::DiskFault;
+use crate::plan::Reconnection;
 use crate::scenario::{RingAction, Scenario, ScenarioAction, ScenarioStep};
 use crate::selector::NodeSelector;
+use crate::sim::SimulationSettings;
 use crate::slowdown::Slowdown;
 use crate::table::FaultTable;
 
@@ -164,7 +166,8 @@ impl<E: std::error::Error + 'static> PlayError<E> {
 /// each step at its time, calling `on_step` just before. A slow supervisor delays only the steps whose times
 /// it overruns.
 ///
-/// Faults that are active at the end stay active.
+/// Faults that are active at the end stay active. If nodes are still [reconnecting](SimulationSettings) at the end, the function
+/// waits for them.
 ///
 /// # Errors
 ///
@@ -182,13 +185,77 @@ pub async fn play<H: NodeSupervisor>(
     let start = Instant::now();
     let mut clock_offsets = BTreeMap::new();
     table.set_links(&NodeSelector::All, &NodeSelector::All, scenario.links().clone());
+    let mut returns = DelayedReturns { table, settings: scenario.simulation, start, pending: Vec::new() };
     for step in scenario.steps() {
+        returns.complete_until(step.at(), supervisor).await?;
         supervisor.wait_until(start + step.at()).await.map_err(PlayError::Supervise)?;
         tracing::debug!(at = ?step.at(), phase = step.phase(), action = ?step.action(), "scenario step");
         on_step(step);
+        returns.delay_links(step);
         execute_step(step, table, supervisor, &mut clock_offsets).await?;
+        returns.delay_node(step);
     }
+    returns.complete_until(Duration::MAX, supervisor).await?;
     supervisor.wait_until(start + scenario.duration()).await.map_err(PlayError::Supervise)
+}
+
+/// Returns restarted nodes and healed links to service, after the delays of the scenario's settings.
+struct DelayedReturns<'a> {
+    table: &'a FaultTable,
+    settings: SimulationSettings,
+    start: Instant,
+    /// The returns that are still due, each with its time in the scenario.
+    pending: Vec<(Duration, Return<'a>)>,
+}
+
+#[derive(PartialEq)]
+enum Return<'a> {
+    Node(&'a str),
+    Links(Reconnection),
+}
+
+impl<'a> DelayedReturns<'a> {
+    /// Keeps the links blocked that `step`, which is about to be executed, opens.
+    fn delay_links(&mut self, step: &ScenarioStep) {
+        let (node, delay) = match step.action() {
+            ScenarioAction::Restart(node) => (Some(node.as_str()), self.settings.reconnect_after_restart),
+            // A network partition replaces the previous one, and may so heal links.
+            ScenarioAction::Heal | ScenarioAction::Partition(_) => (None, self.settings.reconnect_after_heal),
+            _ => return,
+        };
+        if !delay.is_zero() {
+            self.pending.push((step.at() + delay, Return::Links(self.table.begin_reconnection(node))));
+        }
+    }
+
+    /// Unplugs the node that `step` has restarted for its startup time, which a crash ends.
+    fn delay_node(&mut self, step: &'a ScenarioStep) {
+        match step.action() {
+            ScenarioAction::Restart(node) if !self.settings.startup_time.is_zero() => {
+                self.table.unplug(node);
+                self.pending.push((step.at() + self.settings.startup_time, Return::Node(node)));
+            }
+            ScenarioAction::Crash { node, .. } => self.pending.retain(|(_, it)| *it != Return::Node(node)),
+            _ => {}
+        }
+    }
+
+    /// Waits for the returns that are due by the scenario's time `end`, and completes them.
+    async fn complete_until<H: NodeSupervisor>(
+        &mut self,
+        end: Duration,
+        supervisor: &mut H,
+    ) -> Result<(), PlayError<H::Error>> {
+        self.pending.sort_by_key(|&(due, _)| due);
+        for (due, returning) in self.pending.extract_if(.., |&mut (due, _)| due <= end) {
+            supervisor.wait_until(self.start + due).await.map_err(PlayError::Supervise)?;
+            match returning {
+                Return::Node(node) => self.table.plug(node),
+                Return::Links(id) => self.table.end_reconnection(id),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Executes one step. `clock_offsets` holds the current clock offset of each node.

@@ -5,16 +5,19 @@ use crate::link::PacketVerdict;
 use crate::table::{FaultTable, LinkEnds, NodeIndex};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
+mod listener;
 mod socks;
+
+use listener::RelayListener;
 
 /// The maximum segment size in bytes. A packet of this size fits every link's MTU.
 const SEGMENT_BYTES: usize = 1200;
@@ -41,6 +44,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// timeout then doubles each time, and the segment arrives with the first attempt after the heal. The
 /// handshake is retried in the same way, starting at 1 s. Duplicates have no effect.
 ///
+/// A crashed node is a killed process. Its open connections end, and new connections are refused until the restarted process
+/// listens again. A new connection gets no response while a link between the two nodes is blocked.
+///
 /// The relay does not pause nodes; their supervisor does, and data sent to a paused process waits in its
 /// socket buffers. Dropping the relay closes all its connections.
 #[derive(Debug)]
@@ -56,9 +62,13 @@ impl TcpRelay {
     /// # Errors
     ///
     /// Fails if no port can be bound.
-    pub async fn start(table: &FaultTable, from: &str, to: &str, target: SocketAddr) -> io::Result<Self> {
-        let routing = RelayRouting::Fixed(RelayTarget { node: table.attach(to).0, target });
-        Self::listen(table, from, routing).await
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime.
+    pub fn start(table: &FaultTable, from: &str, to: &str, target: SocketAddr) -> io::Result<Self> {
+        let routing = RelayRouting::Fixed(RelayTarget { node: table.attach_relayed(to), target });
+        Self::listen(table, from, routing)
     }
 
     /// Starts a SOCKS5 proxy for the connections of `from`, for a node that accepts a proxy setting but not a
@@ -70,27 +80,33 @@ impl TcpRelay {
     /// # Errors
     ///
     /// Fails if no port can be bound.
-    pub async fn proxy(
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime.
+    pub fn proxy(
         table: &FaultTable,
         from: &str,
         nodes: impl IntoIterator<Item = (String, SocketAddr, SocketAddr)>,
     ) -> io::Result<Self> {
         let to_entry = |(name, known_as, target): (String, _, _)| {
-            (known_as, RelayTarget { node: table.attach(&name).0, target })
+            (known_as, RelayTarget { node: table.attach_relayed(&name), target })
         };
-        Self::listen(table, from, RelayRouting::Socks(nodes.into_iter().map(to_entry).collect())).await
+        Self::listen(table, from, RelayRouting::Socks(nodes.into_iter().map(to_entry).collect()))
     }
 
-    async fn listen(table: &FaultTable, from: &str, routing: RelayRouting) -> io::Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let address = listener.local_addr()?;
-        let from = table.attach(from).0;
+    fn listen(table: &FaultTable, from: &str, routing: RelayRouting) -> io::Result<Self> {
+        let from = table.attach_relayed(from);
+        let target = match routing {
+            RelayRouting::Fixed(target) => Some(target),
+            RelayRouting::Socks(_) => None,
+        };
+        let listener = RelayListener::bind(table, from, target)?;
+        let address = listener.address();
         let table = table.clone();
         let routing = Arc::new(routing);
-        let accept_task = tokio::spawn(async move {
-            let accept = || async { listener.accept().await.map(|(downstream, _)| downstream) };
-            accept_loop(accept, |downstream| relay(downstream, routing.clone(), table.clone(), from)).await;
-        });
+        let serve = move |downstream| relay(downstream, routing.clone(), table.clone(), from);
+        let accept_task = tokio::spawn(accept_loop(listener, serve));
         Ok(Self { address, accept_task: accept_task.abort_handle() })
     }
 
@@ -127,14 +143,13 @@ struct RelayTarget {
 ///
 /// An accept error, such as a lack of file descriptors, is logged and retried. Ending the loop would close
 /// all connections, and so cause an outage that is not in the scenario.
-async fn accept_loop<C, A, S>(accept: impl Fn() -> A, serve: impl Fn(C) -> S)
+async fn accept_loop<S>(mut listener: RelayListener, serve: impl Fn(TcpStream) -> S)
 where
-    A: Future<Output = io::Result<C>>,
     S: Future<Output = ()> + Send + 'static,
 {
     let mut connections = JoinSet::new();
     loop {
-        let accepted = accept().await.map(|connection| connections.spawn(serve(connection)));
+        let accepted = listener.accept().await.map(|connection| connections.spawn(serve(connection)));
         if let Err(error) = accepted {
             tracing::warn!(%error, "the relay failed to accept a connection; retrying");
             sleep(ACCEPT_RETRY_DELAY).await;
@@ -161,10 +176,11 @@ async fn relay(mut downstream: TcpStream, routing: Arc<RelayRouting>, table: Fau
             () = retry_until_unblocked(&table, &links, HANDSHAKE_TIMEOUT) => {}
             () = closed_without_data(&downstream) => return Err(io::ErrorKind::ConnectionAborted.into()),
         }
+        let upstream = TcpStream::connect(target).await;
         if let RelayRouting::Socks(_) = &*routing {
-            socks::reply_connected(&mut downstream).await?;
+            socks::reply(&mut downstream, upstream.is_ok()).await?;
         }
-        let upstream = TcpStream::connect(target).await?;
+        let upstream = upstream?;
         for stream in [&downstream, &upstream] {
             stream.set_nodelay(true)?;
         }
@@ -274,6 +290,8 @@ mod tests {
     use super::*;
     use crate::faults::{Latency, LinkFaults};
     use crate::selector::NodeSelector;
+    use std::net::Ipv4Addr;
+    use tokio::net::TcpListener;
     use tokio::time::timeout;
 
     /// A timeout that no test should reach.
@@ -282,7 +300,7 @@ mod tests {
     /// Opens a relayed connection from `a` to `b`. Returns the relay and both ends.
     async fn connect(table: &FaultTable) -> (TcpRelay, TcpStream, TcpStream) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let relay = TcpRelay::start(table, "a", "b", listener.local_addr().unwrap()).await.unwrap();
+        let relay = TcpRelay::start(table, "a", "b", listener.local_addr().unwrap()).unwrap();
         let downstream = TcpStream::connect(relay.address()).await.unwrap();
         (relay, downstream, listener.accept().await.unwrap().0)
     }
@@ -368,27 +386,56 @@ mod tests {
         assert_eq!(start.elapsed().as_millis(), 25_400);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn accept_error_neither_closes_connections_nor_stops_accepting() {
-        let results = [Ok("first"), Err(io::ErrorKind::ConnectionAborted.into()), Ok("second")];
-        let results = std::cell::RefCell::new(results.into_iter());
-        let accept = || async {
-            let next = results.borrow_mut().next();
-            match next {
-                Some(result) => result,
-                None => std::future::pending().await,
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn failure_to_bind_the_port_again_neither_closes_connections_nor_stops_the_relay() {
+        let table = FaultTable::new(1);
+        let (relay, mut downstream, mut upstream) = connect(&table).await;
+        table.unplug("b");
+        connect_until(&relay, |outcome| outcome == Some(Err(io::ErrorKind::ConnectionRefused))).await;
+        let intruder = TcpListener::bind(relay.address()).await.unwrap();
+        let restarted = TcpListener::bind(upstream.local_addr().unwrap()).await.unwrap();
+        table.plug("b");
+        let _probe = restarted.accept().await.unwrap();
+        downstream.write_all(b"still open").await.unwrap();
+        assert_receives(&mut upstream, b"still open").await;
+        drop(intruder);
+        connect_until(&relay, |outcome| outcome == Some(Ok(()))).await;
+    }
+
+    /// Connects to `relay` until the outcome of an attempt `is_expected`. `None` stands for an attempt without a response.
+    async fn connect_until(relay: &TcpRelay, is_expected: fn(Option<Result<(), io::ErrorKind>>) -> bool) {
+        let attempt = async || {
+            let connected = timeout(RETRANSMISSION_TIMEOUT.0, TcpStream::connect(relay.address())).await;
+            connected.ok().map(|result| result.map(drop).map_err(|error| error.kind()))
+        };
+        let attempts = async {
+            while !is_expected(attempt().await) {
+                sleep(PROBE_TIMEOUT_MIN).await;
             }
         };
-        let (sender, mut served) = channel(2);
-        let serve = |connection| {
-            let sender = sender.clone();
-            async move {
-                sleep(Duration::from_secs(1)).await;
-                sender.send(connection).await.unwrap();
-            }
-        };
-        timeout(TEST_TIMEOUT, accept_loop(accept, serve)).await.expect_err("the loop never ends");
-        assert_eq!([served.try_recv(), served.try_recv()], [Ok("first"), Ok("second")]);
+        timeout(TEST_TIMEOUT, attempts).await.expect("the relay follows the faults");
+    }
+
+    #[tokio::test]
+    async fn killed_node_ends_its_connections_and_refuses_new_ones_until_it_listens_again() {
+        let table = FaultTable::new(1);
+        let (relay, mut downstream, upstream) = connect(&table).await;
+        // The accepted connection keeps the port of the closed listener.
+        let address = upstream.local_addr().unwrap();
+        table.unplug("b");
+        drop(upstream);
+        assert_eq!(timeout(TEST_TIMEOUT, downstream.read(&mut [0])).await.unwrap().unwrap(), 0);
+        connect_until(&relay, |outcome| outcome == Some(Err(io::ErrorKind::ConnectionRefused))).await;
+        if cfg!(target_os = "linux") {
+            table.partition([["a"], ["b"]]);
+            connect_until(&relay, |outcome| outcome.is_none()).await;
+            table.heal();
+        }
+        table.plug("b");
+        connect_until(&relay, |outcome| outcome == Some(Err(io::ErrorKind::ConnectionRefused))).await;
+        let _restarted = TcpListener::bind(address).await.unwrap();
+        connect_until(&relay, |outcome| outcome == Some(Ok(()))).await;
     }
 
     #[tokio::test]

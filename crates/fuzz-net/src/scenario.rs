@@ -89,6 +89,25 @@ pub struct ScenarioStep {
     line: usize,
 }
 
+/// A kind of step that begins a fault, named by its key in a scenario file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "`ScenarioAction` describes each kind")]
+pub enum StepKind {
+    Links,
+    Partition,
+    Block,
+    Crash,
+    /// A crash that wipes the node's disk.
+    LoseDisk,
+    Pause,
+    Slow,
+    ClockSkew,
+    ClockJump,
+    Ring,
+    Disk,
+}
+
 /// The action of a scenario step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ScenarioAction {
@@ -303,24 +322,41 @@ impl Scenario {
     /// fault.
     #[must_use]
     pub fn disk(&self) -> Option<DiskSettings> {
-        let has_faults = self.nemesis.as_ref().is_some_and(Nemesis::has_disk_faults)
-            || self.steps.iter().any(|step| matches!(step.action, ScenarioAction::Disk { .. }));
-        self.disk.or_else(|| has_faults.then(DiskSettings::default))
+        self.disk.or_else(|| self.uses(StepKind::Disk).then(DiskSettings::default))
     }
 
-    /// Returns true if the scenario has simulated disks or slows a node down, which only a simulation can do.
+    /// Returns true if the scenario has simulated disks or sets the speed of nodes, which only a simulation can do.
     #[must_use]
     pub fn needs_simulation(&self) -> bool {
-        self.disk().is_some()
-            || self.steps.iter().any(|step| matches!(step.action, ScenarioAction::Slow { .. }))
+        self.disk().is_some() || self.simulation.sets_speed() || self.uses(StepKind::Slow)
+    }
+
+    /// Returns true if the scenario has a step of this kind, or if its nemesis may generate one.
+    #[must_use]
+    pub fn uses(&self, kind: StepKind) -> bool {
+        let is_of_kind = |step: &ScenarioStep| match step.action {
+            ScenarioAction::Links { .. } => kind == StepKind::Links,
+            ScenarioAction::Partition(_) => kind == StepKind::Partition,
+            ScenarioAction::Block { .. } => kind == StepKind::Block,
+            ScenarioAction::Crash { lose_disk, .. } => {
+                kind == StepKind::Crash || (lose_disk && kind == StepKind::LoseDisk)
+            }
+            ScenarioAction::Pause { .. } => kind == StepKind::Pause,
+            ScenarioAction::Slow { .. } => kind == StepKind::Slow,
+            ScenarioAction::ClockSkew { .. } => kind == StepKind::ClockSkew,
+            ScenarioAction::ClockJump { .. } => kind == StepKind::ClockJump,
+            ScenarioAction::Ring(_) => kind == StepKind::Ring,
+            ScenarioAction::Disk { .. } => kind == StepKind::Disk,
+            ScenarioAction::ClearLinks | ScenarioAction::Heal | ScenarioAction::Restart(_) => false,
+        };
+        self.steps.iter().any(is_of_kind)
+            || self.nemesis.as_ref().is_some_and(|nemesis| nemesis.generates(kind))
     }
 
     /// Returns true if a step changes a node's wall clock.
     #[must_use]
     pub fn changes_clocks(&self) -> bool {
-        self.steps.iter().any(|step| {
-            matches!(step.action, ScenarioAction::ClockSkew { .. } | ScenarioAction::ClockJump { .. })
-        })
+        self.uses(StepKind::ClockSkew) || self.uses(StepKind::ClockJump)
     }
 
     /// Returns the duration of the experiment.

@@ -6,7 +6,7 @@ mod links;
 use crate::faults::LinkFaults;
 use crate::link::{Link, LinkStats, PacketVerdict, nanos};
 use crate::packet_log::{LinkFaultChange, LinkFaultCondition, LinkWindowStats, PacketLog, PacketOutcome};
-use crate::plan::FaultPlan;
+use crate::plan::{FaultPlan, Reconnection};
 use crate::selector::NodeSelector;
 use links::LinkMatrix;
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The faults of one network. Clones share one table, and may be used from any thread.
@@ -71,6 +72,17 @@ pub(crate) enum BurstDecision {
     Evaluated { to: Option<NodeIndex>, at: Instant, verdicts: Vec<PacketVerdict> },
 }
 
+/// The response of a node's machine to an attempt to open a TCP connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reachability {
+    /// The handshake succeeds.
+    Open,
+    /// The machine resets the connection, because the node's process is not running.
+    Refusing,
+    /// The handshake gets no response, because a link is blocked.
+    Silent,
+}
+
 /// The sender of packets in flight, and the receiver if that is another node.
 pub(crate) type LinkEnds = (NodeIndex, Option<NodeIndex>);
 
@@ -78,6 +90,8 @@ pub(crate) type LinkEnds = (NodeIndex, Option<NodeIndex>);
 struct TableShared {
     start: Instant,
     state: Mutex<TableState>,
+    /// Signals each change of the plan.
+    changes: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -117,7 +131,11 @@ impl FaultTable {
             links: LinkMatrix::default(),
             packet_log: None,
         };
-        Self(Arc::new(TableShared { start: Instant::now(), state: Mutex::new(state) }))
+        Self(Arc::new(TableShared {
+            start: Instant::now(),
+            state: Mutex::new(state),
+            changes: watch::Sender::new(()),
+        }))
     }
 
     /// Registers `address` as an address of `node`, so that the faults of links to `node` apply to packets
@@ -176,6 +194,9 @@ impl FaultTable {
     }
 
     /// Disconnects the node: all its outgoing and incoming packets are dropped, including client traffic.
+    ///
+    /// A node behind a [`TcpRelay`](crate::TcpRelay) is a killed process whose machine is still running. Its links stay
+    /// open, and the relay refuses new connections to that node.
     pub fn unplug(&self, node: &str) {
         self.change(|state| state.plan.unplug(node));
     }
@@ -275,6 +296,39 @@ impl FaultTable {
         let mut state = self.0.state.lock();
         let id = state.get_or_add_node(node, self.now().1);
         (id, Arc::clone(&state.nodes[id.0].flags))
+    }
+
+    /// Returns the index of a node whose connections pass through a TCP relay.
+    pub(crate) fn attach_relayed(&self, node: &str) -> NodeIndex {
+        self.change(|state| state.plan.set_relayed(node));
+        self.attach(node).0
+    }
+
+    /// Returns the response of the machine of `to` to an attempt of `from` to open a TCP connection.
+    pub(crate) fn reachability(&self, from: NodeIndex, to: NodeIndex) -> Reachability {
+        let TableState { plan, nodes, .. } = &*self.0.state.lock();
+        let [from, to] = [from, to].map(|node| &*nodes[node.0].name);
+        if plan.is_blocked(from, to) || plan.is_blocked(to, from) {
+            Reachability::Silent
+        } else if plan.is_unplugged(to) {
+            Reachability::Refusing
+        } else {
+            Reachability::Open
+        }
+    }
+
+    /// Returns a receiver that is notified of each later change of the faults.
+    pub(crate) fn watch_changes(&self) -> watch::Receiver<()> {
+        self.0.changes.subscribe()
+    }
+
+    /// See [`FaultPlan::begin_reconnection`].
+    pub(crate) fn begin_reconnection(&self, node: Option<&str>) -> Reconnection {
+        self.change(|state| state.plan.begin_reconnection(node))
+    }
+
+    pub(crate) fn end_reconnection(&self, id: Reconnection) {
+        self.change(|state| state.plan.end_reconnection(id));
     }
 
     /// Evaluates a burst of packets with the given lengths that `from` sends now.
@@ -382,11 +436,13 @@ impl FaultTable {
     }
 
     /// Modifies the state, then applies the plan to all links and node flags.
-    fn change(&self, change: impl FnOnce(&mut TableState)) {
+    fn change<T>(&self, change: impl FnOnce(&mut TableState) -> T) -> T {
         let mut state = self.0.state.lock();
         let (_, now_ns) = self.now();
-        change(&mut state);
+        let result = change(&mut state);
         state.apply_plan(now_ns);
+        self.0.changes.send_replace(());
+        result
     }
 }
 

@@ -6,14 +6,15 @@
 //! operations are ordered by send time. Under [`DataModel::Register`], a guarantee holds only if it holds for
 //! one order of each key's writes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, DataModel};
 use crate::import::FileInterpretation;
-use crate::metrics::millis;
+use crate::metrics::{LossCause, lost_writes, millis, request_outcomes};
+use crate::statistics::Proportion;
 
 mod anomaly;
 mod assumed_order;
@@ -189,7 +190,11 @@ pub struct CheckReport {
     pub levels: Vec<LevelReport>,
     /// The rate of lost updates: writes that were acknowledged or read, but are visible to no read sent after the
     /// last write to their key ended. Counts only keys whose last two such reads returned the same versions.
-    pub lost: Option<crate::statistics::Proportion>,
+    pub lost: Option<Proportion>,
+    /// For a register, the acknowledged writes that other writes have replaced by accident, which is no anomaly. `None` for an
+    /// imported history, which does not say on which reads its writes are based.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overwritten: Option<OverwrittenWrites>,
     /// The element counts of sets and lists.
     pub elements: Option<ElementCounts>,
     /// The linearizability and atomicity results.
@@ -202,6 +207,35 @@ pub struct CheckReport {
     pub undecided: Vec<UndecidedReason>,
     /// The anomalies found.
     pub anomalies: AnomalyReport,
+}
+
+/// The [lost writes](crate::metrics::lost_writes) that a history shows without the final state of the replicas.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OverwrittenWrites {
+    /// The lost writes among the acknowledged writes of the measurement.
+    #[serde(flatten)]
+    pub share: Proportion,
+    /// The number of certain losses for each cause that has any.
+    pub causes: BTreeMap<LossCause, u64>,
+}
+
+impl OverwrittenWrites {
+    fn of(history: &CompactHistory) -> Self {
+        let lost = lost_writes(history, None);
+        let mut causes = BTreeMap::new();
+        for write in lost.iter().filter(|write| write.is_certain) {
+            *causes.entry(write.cause).or_default() += 1;
+        }
+        let count = causes.values().sum();
+        let writes = request_outcomes(history).filter(|it| it.is_write && !it.has_failed).count();
+        Self {
+            share: Proportion {
+                uncertain: lost.len() as u64 - count,
+                ..Proportion::new(count, writes as u64)
+            },
+            causes,
+        }
+    }
 }
 
 impl CheckReport {
@@ -228,6 +262,7 @@ impl CheckReport {
             interpretation: None,
             levels: Vec::new(),
             lost: None,
+            overwritten: None,
             elements: None,
             registers: RegisterReport::default(),
             causality_checked: true,

@@ -48,10 +48,10 @@ pub struct CompactHistory {
     /// Whether each read was sent at a planned time after a write: the field `workload` of
     /// [`HistoryHeader::configuration`] is `probe`.
     pub(crate) has_probes: bool,
-    /// See [`HistoryHeader::has_wall_clock_timestamps`].
-    pub(crate) has_wall_clock_timestamps: bool,
     /// See [`HistoryHeader::delete_retention_ns`].
     pub(crate) delete_retention_ns: u64,
+    /// The time by which the operations have been [widened](Self::widen) at both ends.
+    pub(crate) clock_bound_ns: u64,
     timeout_ns: Option<u64>,
     measured_from_ns: u64,
     keys: StringInterner,
@@ -96,7 +96,6 @@ impl CompactHistory {
             max_staleness_ns: header.max_staleness_ns,
             n: header.configuration["n_max"].as_u64().or_else(|| header.configuration["n"].as_u64()),
             has_probes: header.configuration["workload"] == "probe",
-            has_wall_clock_timestamps: header.has_wall_clock_timestamps(),
             delete_retention_ns: header.delete_retention_ns,
             timeout_ns: header.timeout_ns,
             ..Self::new(header.model)
@@ -146,8 +145,9 @@ impl CompactHistory {
     }
 
     /// Allows for clock skew between clients by moving every start earlier and every end later by `bound_ns`
-    /// nanoseconds.
+    /// nanoseconds. A read that only some skews within the bound make stale is then uncertain.
     pub fn widen(&mut self, bound_ns: u64) {
+        self.clock_bound_ns = bound_ns;
         for entry in &mut self.entries {
             entry.sent_ns = entry.sent_ns.saturating_sub(bound_ns);
             entry.done_ns =
@@ -159,6 +159,12 @@ impl CompactHistory {
     #[must_use]
     pub fn model(&self) -> DataModel {
         self.model
+    }
+
+    /// Returns true if each read was sent at a planned time after a write, so that the reads give a t-visibility curve.
+    #[must_use]
+    pub fn has_probes(&self) -> bool {
+        self.has_probes
     }
 
     /// Returns the clients' [request timeout](HistoryHeader::timeout_ns) in nanoseconds.

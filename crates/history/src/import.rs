@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read as _};
 
+use crate::compact::CompactHistory;
 use crate::history::{
     ConsistencyLevel, DataModel, History, Operation, OperationKind, OperationOutcome, RecordedDot,
     RecordedVersion,
@@ -156,8 +157,8 @@ pub struct ImportedHistory {
     /// Whether each read can be traced to the writes that produced its value. String appends can make this
     /// impossible.
     pub has_known_writers: bool,
-    /// Whether a clock skew bound was given but could not be applied, because there are no timestamps.
-    pub has_unapplied_skew: bool,
+    /// The bound on clock skew that was [given](Self::widened), in nanoseconds.
+    pub clock_bound_ns: u64,
     /// The number of leading [`calls`](Self::calls) that are not in the file, and that write the initial
     /// value of a key.
     pub initial_writes: u64,
@@ -282,8 +283,8 @@ impl ImportedHistory {
     /// history without timestamps is left unchanged, and its check reports that the bound was not applied.
     #[must_use]
     pub fn widened(mut self, bound_ns: u64) -> Self {
+        self.clock_bound_ns = bound_ns;
         if !self.is_timed {
-            self.has_unapplied_skew = bound_ns > 0;
             return self;
         }
         for call in &mut self.calls {
@@ -302,6 +303,14 @@ impl ImportedHistory {
         possible
             .filter_map(|call| Some((&call.key, call.action.written()?)))
             .any(|write| !written.insert(write))
+    }
+
+    /// Returns the [`history`](Self::history) in the form that the checker needs.
+    #[must_use]
+    pub fn compact_history(&self) -> CompactHistory {
+        let mut history = CompactHistory::from_history(&self.history());
+        history.clock_bound_ns = if self.is_timed { self.clock_bound_ns } else { 0 };
+        history
     }
 
     /// Converts the operations to a chinwag history. A compare-and-set becomes a plain write, and a write of

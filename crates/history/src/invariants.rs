@@ -135,7 +135,7 @@ impl FinalState {
     }
 
     /// Returns every version of a key that any replica stores.
-    fn stored_versions(&self, key: &str) -> BTreeSet<&RecordedVersion> {
+    pub(crate) fn stored_versions(&self, key: &str) -> BTreeSet<&RecordedVersion> {
         self.replicas.values().filter_map(|keys| keys.get(key)).flatten().collect()
     }
 

@@ -29,12 +29,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::compact::{CompactHistory, CompactOperation};
-use crate::history::{ConsistencyLevel, Operation};
+use crate::history::ConsistencyLevel;
 use crate::statistics::{BlockedTrials, BootstrapBlock, Proportion, Rate};
 
 mod coordinators;
 mod latency;
+mod losses;
 mod order;
+mod outcomes;
 mod reads;
 mod regions;
 mod staleness;
@@ -45,12 +47,12 @@ mod writers;
 
 use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};
-pub use latency::{
-    LatencyDistribution, LatencyPercentiles, LatencyQuantile, LatencySamples, OperationLatencies, latencies,
-};
+pub use latency::{LatencyDistribution, LatencyQuantile, OperationLatencies};
 use latency::{response_time_ns, service_time_ns};
+pub use losses::{DiskLoss, LossCause, LossEvidence, LostWrite, lost_writes};
 pub(crate) use order::CounterBounds;
 pub use order::{VisibilityEvidence, WriteOrder};
+pub use outcomes::{ReadOutcome, RequestOutcome, read_outcomes, request_outcomes};
 pub use reads::{DISTRIBUTION_LEN_MAX, KStaleness, ReadAges, SiblingStats};
 pub(crate) use reads::{SiblingAccumulator, StalenessAccumulator};
 pub use regions::{RegionMetrics, WriterRegionStaleness};
@@ -67,9 +69,6 @@ pub struct MetricsSettings {
     /// The width of a timeline bucket in nanoseconds, at least 1. `None`, the default, selects a width that
     /// gives at most 120 buckets.
     pub bucket_ns: Option<u64>,
-    /// The start of each phase in nanoseconds since the start of the run, in ascending order. A phase lasts until the
-    /// next one. The default is no phases.
-    pub phase_starts_ns: Vec<u64>,
 }
 
 /// All metrics of one history.
@@ -85,11 +84,6 @@ pub struct HistoryMetrics {
     pub rejected: u64,
     /// The stale read rate over all consistency levels.
     pub stale: Rate,
-    /// The age of the stalest read in milliseconds: the longest time from the acknowledgement of a write to the
-    /// start of a read that missed the write. It is 0 if no read was stale, and `None` if no read was answered.
-    pub stalest_ms: Option<f64>,
-    /// See [`local_reads`].
-    pub local_reads: Proportion,
     /// The width of a timeline bucket, in milliseconds.
     pub bucket_ms: f64,
     /// The metrics of each consistency level that occurs, sorted by level.
@@ -103,17 +97,6 @@ pub struct HistoryMetrics {
     /// The metrics of each region in the history's header.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<RegionMetrics>,
-    /// The counts of each [phase](MetricsSettings::phase_starts_ns).
-    pub phases: Vec<PhaseCounts>,
-}
-
-/// The outcomes of the requests that were sent in one phase of a run.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct PhaseCounts {
-    /// The stale reads among the answered reads.
-    pub stale: Proportion,
-    /// The requests that were rejected or whose outcome is unknown, among all requests.
-    pub failed: Proportion,
 }
 
 /// The metrics of one consistency level.
@@ -152,72 +135,6 @@ pub struct LevelMetrics {
     pub timeline: Vec<TimelineBucket>,
 }
 
-/// The staleness of the measured reads of all consistency levels, in a form that can be pooled over runs.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct StalenessSamples {
-    /// The stale reads among the answered reads.
-    pub stale: Proportion,
-    /// The [age](ReadAges) of each stale read, in nanoseconds.
-    pub ages_ns: Vec<u64>,
-    /// The reads for a t-visibility curve. `None` unless the reads were probes.
-    pub visibility: Option<VisibilitySamples>,
-}
-
-/// Samples the staleness of a history. Unlike [`measure`], the function computes no interval and no latency.
-#[must_use]
-pub fn sample_staleness(history: &CompactHistory) -> StalenessSamples {
-    let end_ns = history.end_ns();
-    let mut samples = StalenessSamples {
-        visibility: history.has_probes.then(VisibilitySamples::default),
-        ..StalenessSamples::default()
-    };
-    for (_, operations) in history.by_key() {
-        let verdicts = StalenessChecker::new(&history.write_order(&operations)).verdicts();
-        for read in verdicts.iter().filter(|read| read.sent_ns >= history.measured_from_ns()) {
-            samples.stale.record(read.is_stale);
-            samples.ages_ns.extend(read.age_ns);
-            if let Some(visibility) = &mut samples.visibility {
-                visibility.add(read, end_ns);
-            }
-        }
-    }
-    samples
-}
-
-/// Returns the fraction of answered reads that were local: all replicas whose responses formed the result were in
-/// the client's region. Without regions, a read is local if the contacted node answered alone. Reads whose
-/// replicas the history does not name are not counted.
-#[must_use]
-pub fn local_reads(history: &CompactHistory) -> Proportion {
-    let reads = (0..).zip(history.entries()).filter(|(_, entry)| entry.is_answered_read());
-    let measured = reads.filter(|(_, entry)| entry.sent_ns >= history.measured_from_ns());
-    let flags = measured.filter_map(|(entry_index, _)| history.is_local(entry_index));
-    Proportion::new(count(flags.clone()), flags.count() as u64)
-}
-
-/// Returns the fraction of acknowledged writes that have a lower [timestamp](crate::history::Operation::store_order) than
-/// a write to their key which was acknowledged before they were sent. Last-writer-wins discards such writes.
-///
-/// Returns `None` unless the timestamps came from wall clocks.
-#[must_use]
-pub fn lost_to_skew(history: &CompactHistory) -> Option<Proportion> {
-    let mut lost = history.has_wall_clock_timestamps.then(Proportion::default)?;
-    for (_, mut writes) in history.by_key() {
-        writes.retain(Operation::is_acknowledged_write);
-        writes.sort_by_key(|write| write.done);
-        // Entry i holds the highest timestamp of the first i writes.
-        let mut highest = vec![None];
-        for (count, write) in writes.iter().enumerate() {
-            highest.push(write.store_order.max(highest[count]));
-        }
-        for write in writes.iter().filter(|write| write.sent >= history.measured_from_ns()) {
-            let earlier = writes.partition_point(|other| other.done < Some(write.sent));
-            lost.record(write.store_order.map(|timestamp| Some(timestamp) < highest[earlier]));
-        }
-    }
-    Some(lost)
-}
-
 /// Computes the metrics of a history. Operations sent before the start of the measurement are not counted,
 /// but later reads are still expected to see their writes.
 #[must_use]
@@ -226,22 +143,13 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
     let from_ns = history.measured_from_ns();
     let bucket_ns =
         settings.bucket_ns.unwrap_or_else(|| timeline::bucket_width(end_ns.saturating_sub(from_ns))).max(1);
-    let mut phases = vec![PhaseCounts::default(); settings.phase_starts_ns.len()];
-    let phase_at =
-        |time_ns| settings.phase_starts_ns.partition_point(|&start| start <= time_ns).checked_sub(1);
-
     let timeout_ns = history.timeout_ns();
     let mut stale = BlockedTrials::default();
-    let mut stalest_ns = None;
     let mut accumulators: BTreeMap<ConsistencyLevel, LevelAccumulator<'_>> = BTreeMap::new();
     let measured = (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns);
     let entry_indexes: Vec<u32> = measured.map(|(entry_index, _)| entry_index).collect();
     for &entry_index in &entry_indexes {
         accumulators.entry(history.level(entry_index)).or_default().entry_indexes.push(entry_index);
-        let entry = &history.entries()[entry_index as usize];
-        if let Some(phase) = phase_at(entry.sent_ns) {
-            phases[phase].failed.record(Some(!entry.is_answered()));
-        }
     }
     let mut nodes = CoordinatorAccumulators::new(history, entry_indexes.iter().copied());
     for key in 0..history.key_count() {
@@ -254,10 +162,6 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
             let bucket_index = verdict.sent_ns / bucket_ns;
             let is_stale = verdict.is_stale;
             stale.add(block, is_stale);
-            if let Some(phase) = phase_at(verdict.sent_ns) {
-                phases[phase].stale.record(is_stale);
-            }
-            stalest_ns = stalest_ns.max(Some(verdict.age_ns.unwrap_or(0)));
             let node_of = |at: usize| history.node(history.entry_indexes(key)[at]);
             nodes.add_read(node_of(at), bucket_index, is_stale);
             let accumulator = accumulators.entry(verdict.level).or_default();
@@ -280,15 +184,12 @@ pub fn measure(history: &CompactHistory, settings: &MetricsSettings) -> HistoryM
         unknown: levels.iter().map(|level| level.unknown).sum(),
         rejected: levels.iter().map(|level| level.rejected).sum(),
         stale: stale.estimate(BOOTSTRAP_SEED),
-        stalest_ms: stalest_ns.map(millis),
-        local_reads: local_reads(history),
         bucket_ms: millis(bucket_ns),
         levels,
         service_time: OperationLatencies::compute(history, &entry_indexes, timeout_ns, service_time_ns),
         latency,
         nodes: nodes.metrics(history, bucket_ns, timeout_ns),
         regions: regions::measure_regions(history, timeout_ns),
-        phases,
     }
 }
 

@@ -23,8 +23,8 @@ mod quantile;
 mod seeds;
 
 pub use block_bootstrap::{BlockedTrials, BootstrapBlock};
-pub(crate) use chinwag_load::rank_spread;
-pub use chinwag_load::supports_quantile;
+
+pub use chinwag_load::{rank_spread, supports_quantile};
 pub use interval::{Proportion, Rate};
 pub(crate) use interval::{isotonic, t_critical_value};
 pub(crate) use quantile::nearest_rank_index;

@@ -25,6 +25,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use chinwag_fuzz_net::{FaultTable, PreciseTimer};
 use chinwag_history::history::DataModel;
+use chinwag_observer::measures::{ResultTable, SeedSamples};
 use chinwag_observer::spec::ExperimentSpec;
 use chinwag_observer::summary::Phase;
 use chinwag_sim::{SimCluster, virtual_time_runtime};
@@ -38,7 +39,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
 use self::attempts::{AttemptId, AttemptLog, DeviceRequest};
-use self::figures::{ApplicationOperation, Figures, SeedSamples};
+use self::figures::ApplicationOperation;
 use self::front_end::FrontEnd;
 use crate::dev::DevError;
 use crate::language::{Dialect, Parser};
@@ -112,10 +113,7 @@ pub fn serve_application(
             Ok(spec) => virtual_time_runtime().block_on(experiment::simulate(&spec, seed, pipes)),
             Err(error) => pipes.write(&failed(error)),
         },
-        Some(Opening::Summarize(seeds)) => {
-            let runs = Vec::from_iter(seeds.chunks(1).map(Figures::of));
-            pipes.write(&ok(json!({ "total": Figures::of(&seeds), "runs": runs })))
-        }
+        Some(Opening::Summarize(seeds)) => pipes.write(&ok(ResultTable::from_iter(seeds))),
         None => Ok(()),
     }
 }
@@ -205,11 +203,11 @@ impl Bridge {
                         .write(&ok(json!({ "now_ns": origin.elapsed().as_nanos(), "finished": finished })))?;
                 }
                 Input::Jump(ns) => tokio::time::advance(Duration::from_nanos(ns)).await,
-                Input::Measure { requests, operations } => pipes.write(&ok(SeedSamples::new(
+                Input::Measure { requests, operations } => pipes.write(&ok(figures::measure(
                     requests,
                     &operations,
                     &self.log.lock(),
-                    self.phases.clone(),
+                    &self.phases,
                 )))?,
                 Input::History { requests, model } => {
                     pipes

@@ -62,6 +62,9 @@ pub struct Config {
     /// Whether last-writer-wins timestamps come from the node's uncorrected wall clock. Clock skew then loses
     /// acknowledged writes, so only experiments use this setting. Off by default.
     pub wall_clock_timestamps: bool,
+    /// Whether a restarted node serves reads before it has asked a peer for missed ring changes. A removed node would then
+    /// return old data, so only models of other stores use this setting. Off by default.
+    pub skip_startup_checks: bool,
     /// The limits on value size, repair bandwidth and memory.
     pub limits: NodeLimits,
     /// The node's initial certificates from the operator's authority. By default, certificates are derived from
@@ -101,6 +104,9 @@ pub struct RepairConfig {
     /// If set, the node stores no further hints for a replica that has been down for this long. Quorums then use no
     /// fallbacks, whose hints must always be stored. The default is no limit.
     pub hint_window: Option<Duration>,
+    /// If set, the node delivers hints only on a timer with this period, as some other stores do. By default, the delivery
+    /// begins as soon as a peer is back.
+    pub hint_period: Option<Duration>,
     /// Whether the node runs an anti-entropy round with every peer after a restart. On by default.
     pub catch_up: bool,
 }
@@ -112,6 +118,7 @@ impl Default for RepairConfig {
             hinted_handoff: true,
             anti_entropy: Some(Duration::from_secs(10)),
             hint_window: None,
+            hint_period: None,
             catch_up: true,
         }
     }
@@ -218,6 +225,7 @@ impl Config {
             tls: None,
             resp_address: None,
             wall_clock_timestamps: false,
+            skip_startup_checks: false,
             parameters: ClusterParameters {
                 partitions: Partitions::default(),
                 partitioner: Partitioner::Md5,

@@ -395,7 +395,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     ));
     topology.name_cluster_in_handshakes();
     let access = Arc::new(AccessControl::load(topology.clone(), store.clone(), context.cluster_time.clone()));
-    if is_formed {
+    if is_formed || config.skip_startup_checks {
         topology.skip_startup_checks();
         access.skip_catch_up();
     }

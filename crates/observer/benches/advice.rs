@@ -151,7 +151,7 @@ fn main() {
         let advice = BatchRunner::default().advise(&advised, &mut |_| {}).unwrap().pop().unwrap();
         let configuration = query.configuration(advice.candidate);
         let unused_seed = first_seed + query.sampling.max_seeds;
-        let probed = configuration.sample(unused_seed).unwrap().counts.freshness.unwrap();
+        let probed = configuration.sample(unused_seed).unwrap().freshness.unwrap();
         let probed = probed.fresh_probes as f64 / probed.probes as f64;
         let ordinary = fresh_without_probes(&configuration.spec, query.read_delay, unused_seed + 1);
         let holds = advice.verdict == AdviceVerdict::Meets

@@ -13,13 +13,12 @@
 
 use std::ops::Range;
 
-use chinwag_history::metrics::LatencyPercentiles;
-use chinwag_history::statistics::Rate;
 use chinwag_history::text::percent;
 use chinwag_observer::compare::{ComparedRun, Comparison, DifferenceVerdict};
 use chinwag_observer::experiment::{ExperimentResults, RunOptions};
+use chinwag_observer::measures::{Figure, Measure, ResultTable, SeedSamples};
 use chinwag_observer::spec::ExperimentFile;
-use chinwag_observer::summary::{Repetition, Repetitions, RunSummary};
+use chinwag_observer::summary::RunSummary;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -42,12 +41,12 @@ fn main() {
     let seeds = first..first + count;
     let mut rng = StdRng::seed_from_u64(first);
     let empty = ExperimentResults::default().summarize(String::new(), String::new());
-    let verdicts = |runs: [Repetitions; 2]| {
-        let runs = runs.map(|seeds| {
-            let summary = RunSummary { repetitions: Some(seeds), ..empty.clone() };
+    let verdicts = |runs: [ResultTable; 2]| {
+        let runs = runs.map(|results| {
+            let summary = RunSummary { results, ..empty.clone() };
             ComparedRun { label: String::new(), summary, link: None }
         });
-        Vec::from_iter(Comparison::new(runs.into()).groups[0].differences.iter().map(|it| it.verdict))
+        Vec::from_iter(Comparison::new(runs.into(), &[]).groups[0].differences.iter().map(|it| it.verdict))
     };
     let is_significant = |verdict| matches!(verdict, DifferenceVerdict::Lower | DifferenceVerdict::Higher);
 
@@ -56,18 +55,26 @@ fn main() {
         let pool = simulate(&format!("{FIVE_PERCENT}\n{faults}"), seeds.clone());
         let truth = select(&pool, 0..pool.len());
         let mut draw = || [(); REPEAT].map(|()| rng.random_range(..pool.len()));
-        println!("{name}: {} stale, {} failed", percent(truth.stale.rate), percent(truth.failed.rate));
-        report("coverage of stale reads", TRIALS, |_| covers(select(&pool, draw()).stale, truth.stale));
-        if truth.failed.count > 0 {
-            report("coverage of failures", TRIALS, |_| covers(select(&pool, draw()).failed, truth.failed));
+        let [stale, failed] = [Measure::Stale, Measure::Failed].map(|measure| truth.figure(measure));
+        println!("{name}: {} stale, {} failed", percent(stale.value), percent(failed.value));
+        report("coverage of stale reads", TRIALS, |_| {
+            covers(select(&pool, draw()).figure(Measure::Stale), stale)
+        });
+        if failed.count > Some(0) {
+            report("coverage of failures", TRIALS, |_| {
+                covers(select(&pool, draw()).figure(Measure::Failed), failed)
+            });
         }
         report("equal pairs with any difference", TRIALS, |_| {
             verdicts([select(&pool, draw()), select(&pool, draw())]).into_iter().any(is_significant)
         });
         if faults.is_empty() {
-            report("coverage within one run", pool.len(), |run| covers(pool[run].stale, truth.stale));
+            report("coverage within one run", pool.len(), |run| covers(pool[run].0, stale));
             let slower = simulate(EIGHT_PERCENT, seeds.clone());
-            let name = format!("detection of {} stale", percent(select(&slower, 0..slower.len()).stale.rate));
+            let name = format!(
+                "detection of {} stale",
+                percent(select(&slower, 0..slower.len()).figure(Measure::Stale).value)
+            );
             report(&name, TRIALS, |_| {
                 let shared = draw();
                 verdicts([select(&pool, shared), select(&slower, shared)])[0] == DifferenceVerdict::Higher
@@ -76,24 +83,27 @@ fn main() {
     }
 }
 
-fn simulate(settings: &str, seeds: Range<u64>) -> Vec<RunSummary> {
+/// Returns the stale rate of each seed, with the interval of a single run, and its samples.
+fn simulate(settings: &str, seeds: Range<u64>) -> Vec<(Figure, SeedSamples)> {
     let spec =
         ExperimentFile::parse("pool.toml", format!("{SYSTEM}\n{settings}")).unwrap().resolve(&[]).unwrap();
     let runs = seeds.map(|seed| {
-        let options = RunOptions { history_only: true, traces: false, ..RunOptions::default() };
-        spec.experiment(seed).unwrap().simulate(options).unwrap().summarize(String::new(), String::new())
+        let options = RunOptions { checks_invariants: false, traces: false, ..RunOptions::default() };
+        let mut results = spec.experiment(seed).unwrap().simulate(options).unwrap();
+        // Runs without seeds are paired by position.
+        results.history.header.seed = None;
+        (results.summarize(String::new(), String::new()).stale.into(), results.samples())
     });
     runs.collect()
 }
 
-/// Pools the runs at `indexes`. The runs lose their seeds, so that they are paired by position.
-fn select(pool: &[RunSummary], indexes: impl IntoIterator<Item = usize>) -> Repetitions {
-    let runs = indexes.into_iter().map(|index| Repetition { seed: None, ..Repetition::from(&pool[index]) });
-    Repetitions::new(runs.collect(), [LatencyPercentiles::default(); 2])
+/// Pools the runs at `indexes`.
+fn select(pool: &[(Figure, SeedSamples)], indexes: impl IntoIterator<Item = usize>) -> ResultTable {
+    indexes.into_iter().map(|index| pool[index].1.clone()).collect()
 }
 
-fn covers(estimate: Rate, truth: Rate) -> bool {
-    (estimate.low..=estimate.high).contains(&truth.rate.unwrap())
+fn covers(estimate: Figure, truth: Figure) -> bool {
+    (estimate.low..=estimate.high).contains(&truth.value)
 }
 
 fn report(name: &str, trials: usize, mut succeeds: impl FnMut(usize) -> bool) {

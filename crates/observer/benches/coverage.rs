@@ -11,8 +11,8 @@
 )]
 
 use chinwag_history::statistics::{Rate, pool_over_seeds};
+use chinwag_observer::measures::{Measure, ResultTable, SeedResults};
 use chinwag_observer::spec::SamplingPlan;
-use chinwag_observer::sweep::Measurements;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -28,7 +28,8 @@ fn main() {
     for path in paths {
         for line in std::fs::read_to_string(path).unwrap().lines() {
             let point: Value = serde_json::from_str(line).unwrap();
-            let pool = serde_json::from_str::<Measurements>(line).unwrap().stale_by_seed();
+            let pool = serde_json::from_value::<ResultTable>(point["results"].clone()).unwrap().seeds;
+            let pool = SeedResults::rates(&pool, Measure::Stale);
             let settings = [
                 "/n",
                 "/scenario/links/latency",

@@ -22,8 +22,9 @@ use serde::Serialize;
 
 use crate::conditions::{describe_saturation, describe_settings};
 use crate::experiment::PROBES_PER_REQUEST;
+use crate::measures::{Measure, ResultTable, SeedResults};
 use crate::spec::{ExperimentSpec, SamplingPlan, TimeOrOff};
-use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
+use crate::sweep::{ProbeResults, SeedBatch, TrialConfiguration};
 use crate::workload::SessionRouting;
 
 /// The number of runs after which a candidate can first be rejected.
@@ -172,22 +173,10 @@ pub struct CandidateResult {
     pub workload_fresh: Option<f64>,
     /// The fraction of the workload's successful reads that one replica answered alone; `None` without reads.
     pub single_replica_reads: Option<f64>,
-    /// The fraction of the workload's reads and writes that succeeded; `None` without requests.
-    pub availability: Option<f64>,
     /// The number of a key's replicas that can be down while its reads and writes both succeed.
     pub tolerated_failures: u8,
-    /// The 99th percentile response time of reads in milliseconds, including timeouts; `None` with too few reads.
-    pub read_p99_ms: Option<f64>,
-    /// The 99th percentile response time of writes in milliseconds, including timeouts; `None` with too few writes.
-    pub write_p99_ms: Option<f64>,
-    /// True if `read_p99_ms` falls among timeouts.
-    pub read_p99_is_lower_bound: bool,
-    /// True if `write_p99_ms` falls among timeouts.
-    pub write_p99_is_lower_bound: bool,
-    /// The highest [utilization](crate::summary::RunSummary::utilization) of any run.
-    pub utilization: Option<f64>,
-    /// The number of seeds that were simulated.
-    pub seeds: usize,
+    /// The figures of the workload's own requests.
+    pub results: ResultTable,
     /// Whether `fresh` is as precise as requested; `None` if the query has no precision.
     pub precision_reached: Option<bool>,
 }
@@ -197,7 +186,7 @@ impl AdviceQuery {
     #[must_use]
     pub fn describe_conditions(&self, tried: &[CandidateResult]) -> String {
         describe_settings(&self.spec.sweep_configuration(), true)
-            + &describe_saturation(tried.iter().map(|it| it.utilization))
+            + &describe_saturation(tried.iter().map(|it| &it.results))
     }
 
     /// Returns the freshness target as a percentage, rounded to remove floating-point noise.
@@ -335,7 +324,7 @@ impl AdviceQuery {
     /// A candidate stops early if it misses the target by twice its margin of error.
     /// Such a stop can only reject a candidate.
     #[must_use]
-    pub fn next_batch(&self, runs: &[SweepRun]) -> Option<SeedBatch> {
+    pub fn next_batch(&self, runs: &[SeedResults]) -> Option<SeedBatch> {
         let plan = self.sampling;
         let by_seed = fresh_by_seed(runs);
         let Rate { rate, high, n: probes, .. } = plan.estimate(&by_seed);
@@ -344,7 +333,7 @@ impl AdviceQuery {
         let done = runs.len() as u64;
         let total = match rate {
             _ if done == 0 => SCREENING_RUNS,
-            _ if !SweepRun::served_workload(runs) || is_saturated(runs) => return None,
+            _ if !SeedResults::served_workload(runs) || is_saturated(runs) => return None,
             Some(rate) if rate + 2.0 * (high - rate) < self.target_freshness => return None,
             _ if done < min_runs => min_runs,
             None => return None,
@@ -362,19 +351,19 @@ impl AdviceQuery {
 
     /// Compares the measurements of a candidate's [configuration](Self::configuration) with the target.
     #[must_use]
-    pub fn evaluate(&self, candidate: QuorumCandidate, measured: &Measurements) -> CandidateResult {
+    pub fn evaluate(&self, candidate: QuorumCandidate, measured: &ResultTable) -> CandidateResult {
         self.evaluate_with_costs(candidate, measured, measured)
     }
 
-    /// Like [`evaluate`](Self::evaluate), but takes the availability, the latencies and the utilization from `costs`.
+    /// Like [`evaluate`](Self::evaluate), but takes the [results](CandidateResult::results) from `costs`.
     pub(crate) fn evaluate_with_costs(
         &self,
         candidate: QuorumCandidate,
-        measured: &Measurements,
-        costs: &Measurements,
+        measured: &ResultTable,
+        costs: &ResultTable,
     ) -> CandidateResult {
         let target = self.target_freshness;
-        let by_seed = fresh_by_seed(&measured.runs);
+        let by_seed = fresh_by_seed(&measured.seeds);
         let fresh = self.estimate(&by_seed);
         let is_overlapping = candidate.r > candidate.n.saturating_sub(candidate.w);
         let predicted = if is_overlapping && candidate.max_staleness <= Some(self.read_delay) {
@@ -383,17 +372,18 @@ impl AdviceQuery {
         } else if candidate.max_staleness.is_some() {
             None
         } else {
-            average(&Vec::from_iter(measured.runs.iter().filter_map(|run| run.freshness?.predicted)))
+            average(&Vec::from_iter(measured.seeds.iter().filter_map(|run| run.freshness?.predicted)))
         };
-        let stale_reads = measured.total(|run| run.freshness.unwrap_or_default().stale_reads);
-        let workload_fresh =
-            Rate::new(stale_reads, measured.total(|run| run.reads)).rate.map(|stale| 1.0 - stale);
-        let alone = measured.total(|run| run.freshness.unwrap_or_default().single_replica_reads);
-        let single_replica_reads = Rate::new(alone, measured.total(|run| run.reads)).rate;
+        let share_of_reads = |count: fn(ProbeResults) -> u64| {
+            let total = measured.seeds.iter().filter_map(|run| run.freshness).map(count).sum();
+            Rate::new(total, measured.figure(Measure::Stale).n).rate
+        };
+        let workload_fresh = share_of_reads(|it| it.stale_reads).map(|stale| 1.0 - stale);
+        let single_replica_reads = share_of_reads(|it| it.single_replica_reads);
         let has_useless_bound = candidate.max_staleness.is_some() && single_replica_reads < Some(0.5);
         let missing_runs = by_seed.iter().filter(|run| run.high < target).count() as f64;
         let doubts = [
-            (!measured.served_workload(), InconclusiveReason::WorkloadNotServed),
+            (!SeedResults::served_workload(&measured.seeds), InconclusiveReason::WorkloadNotServed),
             (fresh.n == 0, InconclusiveReason::NoProbes),
             (fresh.low < target, InconclusiveReason::IntervalContainsTarget),
             (workload_fresh.is_some_and(|fresh| fresh < target), InconclusiveReason::WorkloadDisagrees),
@@ -401,7 +391,7 @@ impl AdviceQuery {
             (missing_runs / by_seed.len() as f64 >= MISSING_RUNS_LIMIT, InconclusiveReason::RunsDisagree),
         ];
         let verdict = match doubts.into_iter().find(|(applies, _)| *applies) {
-            _ if is_saturated(&measured.runs) => AdviceVerdict::Inconclusive(InconclusiveReason::Saturated),
+            _ if is_saturated(&measured.seeds) => AdviceVerdict::Inconclusive(InconclusiveReason::Saturated),
             _ if fresh.high < target => AdviceVerdict::Misses,
             Some((_, reason)) => AdviceVerdict::Inconclusive(reason),
             None if has_useless_bound && self.only.is_none() => AdviceVerdict::NoGain,
@@ -417,25 +407,19 @@ impl AdviceQuery {
             predicted,
             workload_fresh,
             single_replica_reads,
-            availability: costs.failed().rate.map(|failed| 1.0 - failed),
             tolerated_failures: candidate.n.saturating_sub(candidate.r.max(candidate.w)),
-            read_p99_ms: costs.read.p99_ms,
-            write_p99_ms: costs.write.p99_ms,
-            read_p99_is_lower_bound: costs.read.p99_is_lower_bound,
-            write_p99_is_lower_bound: costs.write.p99_is_lower_bound,
-            utilization: costs.utilization(),
-            seeds: by_seed.len(),
+            results: costs.clone(),
             precision_reached: self.sampling.is_precise(&by_seed),
         }
     }
 }
 
-fn is_saturated(runs: &[SweepRun]) -> bool {
-    runs.iter().any(|run| run.utilization >= Some(SATURATED))
+fn is_saturated(runs: &[SeedResults]) -> bool {
+    runs.iter().any(|run| run.figure(Measure::Utilization).value >= Some(SATURATED))
 }
 
 /// Returns the fraction of fresh probes in each run.
-fn fresh_by_seed(runs: &[SweepRun]) -> Vec<Rate> {
+fn fresh_by_seed(runs: &[SeedResults]) -> Vec<Rate> {
     let probed = runs.iter().filter_map(|run| run.freshness);
     probed.map(|results| Rate::new(results.fresh_probes, results.probes)).collect()
 }

@@ -6,15 +6,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::measures::{Measure, ResultTable};
 use crate::summary::RunSummary;
 
 mod metric;
 mod text;
 
-pub use metric::{ComparedMetric, DifferenceVerdict, MetricDifference};
+pub use metric::{DifferenceVerdict, MetricDifference};
 
 /// The confidence level of all intervals of a comparison together.
 const CONFIDENCE: f64 = 0.95;
+/// The measures that are compared by default. Each further comparison widens all intervals.
+const DEFAULT_MEASURES: [Measure; 7] = [
+    Measure::Stale,
+    Measure::Failed,
+    Measure::Lost,
+    Measure::ReadP50Ms,
+    Measure::ReadP99Ms,
+    Measure::WriteP50Ms,
+    Measure::WriteP99Ms,
+];
 
 /// A run to compare.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -49,7 +60,7 @@ pub struct ComparisonGroup {
     pub treatment: Option<String>,
     /// The runs, beginning with the baseline.
     pub runs: Vec<ComparedRun>,
-    /// The differences from the baseline, by run and then in the order of [`ComparedMetric::ALL`].
+    /// The differences from the baseline, by run, then by measure, and then by phase.
     pub differences: Vec<MetricDifference>,
     /// The settings that differ, by dotted path, with one value per run. An absent setting is `null`.
     pub settings: BTreeMap<String, Vec<Value>>,
@@ -59,14 +70,17 @@ pub struct ComparisonGroup {
 
 impl Comparison {
     /// Compares each run with the first. Fewer than two runs have no differences.
+    ///
+    /// The `measures` are compared for the whole run, and for each phase that all runs share. Without `measures`, the stale
+    /// reads, failed requests, lost writes and the main percentiles of latency are compared for the whole run.
     #[must_use]
-    pub fn new(runs: Vec<ComparedRun>) -> Self {
-        Self::of_groups(vec![(None, runs)], Vec::new())
+    pub fn new(runs: Vec<ComparedRun>, measures: &[Measure]) -> Self {
+        Self::of_groups(vec![(None, runs)], Vec::new(), measures)
     }
 
-    /// Compares the runs that have the same [treatment](RunSummary::treatment), each with the first of them.
+    /// Compares the runs that have the same [treatment](RunSummary::treatment), each with the first of them. [`new`](Self::new) describes `measures`.
     #[must_use]
-    pub fn by_treatment(runs: Vec<ComparedRun>) -> Self {
+    pub fn by_treatment(runs: Vec<ComparedRun>, measures: &[Measure]) -> Self {
         let mut groups: Vec<(Option<String>, Vec<ComparedRun>)> = Vec::new();
         for run in runs {
             let treatment = Some(run.summary.treatment.clone());
@@ -77,16 +91,25 @@ impl Comparison {
         }
         let unpaired = groups.extract_if(.., |(_, runs)| runs.len() < 2).flat_map(|(_, runs)| runs);
         let unpaired = unpaired.map(|run| format!("{}/{}", run.label, run.summary.treatment)).collect();
-        Self::of_groups(groups, unpaired)
+        Self::of_groups(groups, unpaired, measures)
     }
 
-    fn of_groups(groups: Vec<(Option<String>, Vec<ComparedRun>)>, unpaired: Vec<String>) -> Self {
-        let pairs: usize = groups.iter().map(|(_, runs)| runs.len().saturating_sub(1)).sum();
-        let comparisons = pairs * ComparedMetric::ALL.len();
+    fn of_groups(
+        groups: Vec<(Option<String>, Vec<ComparedRun>)>,
+        unpaired: Vec<String>,
+        measures: &[Measure],
+    ) -> Self {
+        let counts = groups
+            .iter()
+            .map(|(_, runs)| runs.len().saturating_sub(1) * compared_figures(runs, measures).len());
+        let comparisons: usize = counts.sum();
         let alpha = (1.0 - CONFIDENCE) / comparisons.max(1) as f64;
         let groups = groups.into_iter().map(|(treatment, runs)| {
+            let figures = compared_figures(&runs, measures);
             let differences = runs.iter().skip(1).flat_map(|run| {
-                ComparedMetric::ALL.map(|metric| MetricDifference::new(metric, &runs[0].summary, run, alpha))
+                figures
+                    .iter()
+                    .map(|&figure| MetricDifference::new(figure, &runs[0].summary.results, run, alpha))
             });
             ComparisonGroup {
                 treatment,
@@ -103,9 +126,26 @@ impl Comparison {
 impl ComparisonGroup {
     /// Returns the baseline, the run and their differences, for each run after the baseline.
     pub fn pairs(&self) -> impl Iterator<Item = (&ComparedRun, &ComparedRun, &[MetricDifference])> {
-        let differences = self.differences.chunks(ComparedMetric::ALL.len());
+        let differences = self
+            .differences
+            .chunks((self.differences.len() / self.runs.len().saturating_sub(1).max(1)).max(1));
         self.runs.iter().skip(1).zip(differences).map(|(run, differences)| (&self.runs[0], run, differences))
     }
+}
+
+/// Returns each measure that is compared, with the index of its phase.
+fn compared_figures(runs: &[ComparedRun], measures: &[Measure]) -> Vec<(Measure, Option<usize>)> {
+    if measures.is_empty() {
+        return DEFAULT_MEASURES.map(|measure| (measure, None)).into();
+    }
+    let tables = || runs.iter().map(|run| &run.summary.results);
+    let phases = ResultTable::shared_phases(tables()).len();
+    let of_measure = |&measure: &Measure| {
+        let has_figure =
+            move |&phase: &Option<usize>| tables().any(|it| it.all_seeds.get(measure, phase).is_some());
+        [None].into_iter().chain((0..phases).map(Some).filter(has_figure)).map(move |phase| (measure, phase))
+    };
+    measures.iter().flat_map(of_measure).collect()
 }
 
 fn warnings(ComparedRun { label, summary, .. }: &ComparedRun) -> impl Iterator<Item = String> {
@@ -115,14 +155,14 @@ fn warnings(ComparedRun { label, summary, .. }: &ComparedRun) -> impl Iterator<I
         (summary.levels.len() > 1)
             .then(|| format!("The figures of run {label} combine several consistency levels.")),
     ];
-    let caveats = summary.over_seeds().caveats().map(move |caveat| format!("In run {label}, {caveat}."));
+    let caveats = summary.results.caveats().map(move |caveat| format!("In run {label}, {caveat}."));
     warnings.into_iter().flatten().chain(caveats)
 }
 
 fn run_settings(ComparedRun { summary, .. }: &ComparedRun) -> Value {
     let mut settings = summary.configuration.as_object().cloned().unwrap_or_default();
     settings.insert("seed".to_owned(), summary.seed.into());
-    settings.insert("repeat".to_owned(), summary.over_seeds().runs.len().into());
+    settings.insert("repeat".to_owned(), summary.results.seeds.len().into());
     settings.insert("program".to_owned(), summary.program.as_str().into());
     settings.into()
 }

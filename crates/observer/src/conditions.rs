@@ -12,11 +12,12 @@ use humantime::format_duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::spec::{ReplicationSpec, StorePreset, TimestampSource};
+use crate::measures::{Measure, ResultTable};
+use crate::spec::{ReplicationSpec, TimestampSource};
 use crate::summary::RunSummary;
 use crate::workload::SessionRouting;
 
-/// The [utilization](RunSummary::utilization) from which real nodes may be near saturation. On a shared machine, they
+/// The [utilization](Measure::Utilization) from which real nodes may be near saturation. On a shared machine, they
 /// need up to ten times the default service time (`benches/calibration/saturated_and_simulated.py`).
 const WARNING_UTILIZATION: f64 = 0.05;
 /// The number of columns of a terminal.
@@ -25,13 +26,14 @@ const LINE_WIDTH: usize = 100;
 /// The part of a recorded configuration that describes the nodes. An external store has no such part.
 #[derive(Debug, Deserialize)]
 struct NodeSettings {
-    like: Option<StorePreset>,
+    like_description: Option<String>,
     kind: BucketKind,
     #[serde(default)]
     timestamps: TimestampSource,
     #[serde(default)]
     clock_faults: bool,
     hint_window: Option<String>,
+    hint_period: Option<String>,
     catch_up: Option<bool>,
     anti_entropy_ms: Option<f64>,
     read_fanout: ReadFanout,
@@ -77,6 +79,13 @@ impl NodeSettings {
                 .as_ref()
                 .filter(|_| self.hinted_handoff)
                 .map(|window| format!("a hint window of {window}")),
+            // The phrase follows its cause.
+            (!self.hinted_handoff || self.hint_window.is_some())
+                .then(|| "and therefore strict quorums".to_owned()),
+            self.hint_period
+                .as_ref()
+                .filter(|_| self.hinted_handoff)
+                .map(|period| format!("hint delivery every {period}")),
             (self.catch_up == Some(false) && interval.is_some())
                 .then(|| "no catch-up after a restart".to_owned()),
             (self.kind.has_siblings()
@@ -93,24 +102,30 @@ impl NodeSettings {
         replication.into_iter().filter(|_| !self.kind.has_registers()).chain(storage).flatten().collect()
     }
 
-    fn simulated_times(&self) -> Vec<String> {
-        let SimulationSettings { client_latency, service_time, sync_time } = self.scenario.simulation;
+    fn simulated_times(&self, is_simulated: bool) -> Vec<String> {
+        let settings = self.scenario.simulation;
         // Without a disk, only the votes on registers wait for a sync.
-        let sync =
-            (self.scenario.disk.is_some() || self.kind.has_registers()).then_some(("sync time", sync_time));
+        let has_syncs = self.scenario.disk.is_some() || self.kind.has_registers();
+        let speeds = [("client latency", settings.client_latency), ("service time", settings.service_time)];
+        let speeds = speeds.into_iter().chain(has_syncs.then_some(("sync time", settings.sync_time)));
+        let delays = [
+            ("startup time", settings.startup_time),
+            ("reconnect after a restart", settings.reconnect_after_restart),
+            ("reconnect after a heal", settings.reconnect_after_heal),
+        ];
         let times =
-            [("client latency", client_latency), ("service time", service_time)].into_iter().chain(sync);
+            speeds.filter(|_| is_simulated).chain(delays.into_iter().filter(|(_, time)| !time.is_zero()));
         times.map(|(name, time)| format!("{name} {}", format_duration(time))).collect()
     }
 
     /// Returns the paragraphs on what the figures do not show.
-    fn limits(&self) -> impl Iterator<Item = &'static str> {
+    fn limits(&self) -> impl Iterator<Item = &str> {
         let ignores_clocks = (self.clock_faults && self.timestamps == TimestampSource::Hybrid).then_some(
             "Note: these nodes do not order writes by their own wall clocks, so the clock faults do not show\n\
              what skew costs in a store that does. For that, use --kind lww --timestamps wall_clock.",
         );
-        let inherited = "The nodes still refill a lost disk at once, and reject some writes after a pause or under overload.";
-        self.like.into_iter().flat_map(move |preset| [preset.description(), inherited]).chain(ignores_clocks)
+        let inherited = "Under overload, the model's nodes reject requests as chinwag's nodes do.";
+        self.like_description.iter().flat_map(move |model| [model.as_str(), inherited]).chain(ignores_clocks)
     }
 }
 
@@ -124,12 +139,12 @@ pub(crate) fn describe_runs(runs: &[RunSummary]) -> String {
     let is_simulated = first.configuration["simulated"] == true;
     line("Mean one-way delay (no faults, with queueing)", &Vec::from_iter(delays))
         + &describe_settings(runs.iter().map(|run| &run.configuration), is_simulated)
-        + &describe_saturation(runs.iter().map(|run| run.utilization))
+        + &describe_saturation(runs.iter().map(|run| &run.results))
 }
 
-/// Returns a warning that ends with a newline if any of the simulated `utilizations` may saturate real nodes.
-pub(crate) fn describe_saturation(utilizations: impl IntoIterator<Item = Option<f64>>) -> String {
-    let highest = utilizations.into_iter().flatten().fold(0.0, f64::max);
+/// Returns a warning that ends with a newline if the simulated load of any of the `results` may saturate real nodes.
+pub(crate) fn describe_saturation<'a>(results: impl Iterator<Item = &'a ResultTable>) -> String {
+    let highest = results.filter_map(|table| table.figure(Measure::Utilization).value).fold(0.0, f64::max);
     if highest < WARNING_UTILIZATION {
         return String::new();
     }
@@ -155,12 +170,24 @@ pub(crate) fn describe_settings<'a>(
     let nodes: Result<Vec<_>, _> = configurations.into_iter().map(NodeSettings::deserialize).collect();
     let Ok(nodes) = nodes else { return text };
     text += &line("Unlike a default node", &shared(nodes.iter().map(|node| node.non_default(is_simulated))));
-    if is_simulated {
-        text += &line("Simulation settings", &shared(nodes.iter().map(NodeSettings::simulated_times)));
-    }
+    text +=
+        &line("Simulation settings", &shared(nodes.iter().map(|node| node.simulated_times(is_simulated))));
     let limits = BTreeSet::from_iter(nodes.iter().flat_map(NodeSettings::limits));
     text.extend(limits.into_iter().flat_map(|paragraph| [paragraph, "\n"]));
     text
+}
+
+/// Says why a simulation without any delay or fault cannot have stale reads, and how to get some.
+pub(crate) fn describe_ideal_network(configuration: &Value) -> Option<String> {
+    let scenario = &configuration["scenario"];
+    let links = LinkFaults::deserialize(&scenario["links"]).unwrap_or_default();
+    let has_steps = scenario["step"].as_array().is_some_and(|steps| !steps.is_empty());
+    let is_ideal = links.is_clean() && !has_steps && configuration["regions"].is_null();
+    (is_ideal && configuration["simulated"] == true).then(|| {
+        "Note: the links have no latency and no faults, so each write reaches all replicas almost at once.\n\
+         To see stale reads, add --set links.latency=20ms, or run `chinwag experiment run demo`."
+            .to_owned()
+    })
 }
 
 /// Describes the initial faults of the links, unless the links only have a latency.

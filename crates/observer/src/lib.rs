@@ -30,7 +30,8 @@
 //! In reading order: [`spec`] reads experiment files.
 //! [`workload`] plans the clients' operations. [`experiment`] runs them against a live or
 //! simulated cluster and records a history, which `chinwag-history` checks. [`failure_detection`]
-//! evaluates the failure detector. [`summary`] collects all results in one serializable record, which
+//! evaluates the failure detector. [`measures`] reduces the runs to one table of figures.
+//! [`summary`] collects that table and the details of a run in one serializable record, which
 //! [`table`] and [`report`] render for people and [`formats`] exports to other programs. [`sweep`] and
 //! [`advise`] plan and evaluate many runs, [`batch`] simulates them in parallel, and [`results`] writes and
 //! reads their files. [`compare`] tests the differences between runs.
@@ -44,6 +45,7 @@ mod conditions;
 pub mod experiment;
 pub mod failure_detection;
 pub mod formats;
+pub mod measures;
 pub mod overview;
 mod regions;
 pub mod registers;

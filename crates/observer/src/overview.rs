@@ -2,82 +2,41 @@
 //! them, and the caveats. [`table`](crate::table) has all statistics of a single treatment.
 
 use chinwag_history::invariants::bounds_only_note;
-use chinwag_history::statistics::{PairedDifference, Proportion, Rate};
-use chinwag_history::text::{UNCERTAIN_NOTE, aligned, interval, milliseconds, percent};
+use chinwag_history::statistics::PairedDifference;
+use chinwag_history::text::{UNCERTAIN_NOTE, aligned, milliseconds, percent};
 use chinwag_node::membership;
 
-use crate::conditions::{describe_runs, describe_workload};
+use crate::conditions::{describe_ideal_network, describe_runs, describe_workload};
+use crate::measures::{Measure, ResultTable, SeedResults};
 use crate::regions::RegionTable;
-use crate::summary::{Repetition, Repetitions, RunSummary};
-use crate::table::{INTERVAL_ROW, fresh_after, stalest_cell};
+use crate::summary::RunSummary;
+use crate::table::fresh_after;
 
-mod phases;
+mod rows;
 
-use phases::{PhaseTable, counted_rate};
+pub(crate) use rows::{Detail, SideBySide};
 
-/// The name of a figure, and one cell for each treatment.
-type Row = (String, Vec<String>);
+/// Explains the parentheses after a rate.
+pub(crate) const INTERVALS_NOTE: &str = "Parentheses hold 95 % confidence intervals.";
 
-/// How many figures a table has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Detail {
-    Brief,
-    Full,
+pub(crate) fn side_by_side(runs: &[RunSummary]) -> SideBySide<'_> {
+    SideBySide::new(runs.iter().map(|run| &run.results))
 }
 
-pub(crate) fn percentile_cell(percentile: Option<(f64, bool)>) -> String {
-    match percentile {
-        Some((ms, true)) => format!(">= {}", milliseconds(Some(ms))),
-        Some((ms, false)) => milliseconds(Some(ms)),
-        None => "too few ops".to_owned(),
-    }
-}
-
-/// Returns the name of each figure over all seeds, with one cell per run. The terminal and the reports share these rows.
-pub(crate) fn pooled_rows(runs: &[RunSummary]) -> Vec<Row> {
-    rows(runs, Detail::Full)
-}
-
-fn rows(runs: &[RunSummary], detail: Detail) -> Vec<Row> {
-    let pooled: Vec<Repetitions> = runs.iter().map(RunSummary::over_seeds).collect();
-    let phases = PhaseTable::new(&pooled);
-    let is_full = detail == Detail::Full;
-    let has_intervals = pooled.iter().all(Repetitions::has_enough_seeds);
-    let has_traffic = runs.iter().any(|run| run.traffic.is_some());
-    let has_wall_clocks = runs.iter().any(|run| run.lost_to_skew.is_some());
-    let row = |is_shown: bool, name: &str, cell: fn(&Repetitions) -> String| {
-        Vec::from_iter(is_shown.then(|| (name.to_owned(), pooled.iter().map(cell).collect())))
-    };
-    [
-        // Without intervals, only the number of requests indicates the precision.
-        row(!has_intervals, "requests", |seeds| seeds.failed.n.to_string()),
-        row(true, "stale reads", |seeds| seeds.stale.proportion().to_string()),
-        row(has_intervals, INTERVAL_ROW, |seeds| interval(&seeds.stale)),
-        phases.rates(|counts| counts.stale),
-        row(true, "stalest read", |seeds| stalest_cell(seeds.stalest_ms, &seeds.stale)),
-        row(has_wall_clocks, "writes lost to clock skew", |seeds| {
-            counted_rate(seeds.lost_to_skew.unwrap_or_default())
-        }),
-        row(true, "failed requests", |seeds| percent(seeds.failed.rate)),
-        row(has_intervals && is_full, INTERVAL_ROW, |seeds| interval(&seeds.failed)),
-        phases.rates(|counts| counts.failed),
-        phases.agreements().into_iter().take(if is_full { usize::MAX } else { 1 }).collect(),
-        row(true, "read latency, median", |seeds| percentile_cell(seeds.reads.p50())),
-        row(is_full, "read latency, p99", |seeds| percentile_cell(seeds.reads.p99())),
-        row(is_full, "write latency, median", |seeds| percentile_cell(seeds.writes.p50())),
-        row(is_full, "write latency, p99", |seeds| percentile_cell(seeds.writes.p99())),
-        row(is_full && has_traffic, "messages / bytes per request", |seeds| {
-            seeds.per_request.cells().join(" / ")
-        }),
-    ]
-    .concat()
+/// Returns the sentences that precede the figures, each with a newline.
+pub(crate) fn conclusion(runs: &[RunSummary]) -> String {
+    let names = Vec::from_iter(runs.iter().map(|run| run.treatment.as_str()));
+    let losses = side_by_side(runs).describe_losses(&names).unwrap_or_default();
+    trade_off(runs).unwrap_or_default() + &describe_bounds(runs) + &losses
 }
 
 /// Formats the conclusion and the table of figures.
 fn results(runs: &[RunSummary], detail: Detail) -> String {
-    let mut lines = vec![(String::new(), runs.iter().map(|run| run.treatment.clone()).collect())];
-    lines.extend(rows(runs, detail));
-    trade_off(runs).unwrap_or_else(|| describe_bounds(runs)) + &aligned(&lines)
+    let table = side_by_side(runs);
+    let corner = if table.has_intervals() { "(95 % confidence intervals)" } else { "" };
+    let mut lines = vec![(corner.to_owned(), runs.iter().map(|run| run.treatment.clone()).collect())];
+    lines.extend(table.rows(detail));
+    conclusion(runs) + &aligned(&lines)
 }
 
 /// Formats the main figures of an [`overview`], for a screen of 24 lines. Every line ends with a newline.
@@ -103,16 +62,14 @@ pub fn overview(runs: &[RunSummary]) -> String {
         Some(description) => format!("{}\n{description}\n", heading(run)),
     });
     let mut paragraphs = vec![heading.unwrap_or_default() + &results(runs, Detail::Full)];
-    if runs.iter().any(|run| run.over_seeds().stale.uncertain > 0) {
-        paragraphs.push(format!("{UNCERTAIN_NOTE}\n"));
-    }
-    if !runs.iter().all(|run| run.over_seeds().has_enough_seeds()) {
+    paragraphs.extend(uncertainty_notes(runs).map(|note| format!("{note}\n")));
+    if !side_by_side(runs).has_intervals() {
         paragraphs.push(
             "Other seeds may give other results. For confidence intervals, use --repeat 10.\n".to_owned(),
         );
     }
     if runs.iter().any(|run| {
-        run.repetitions.is_some() && (has_probes(run) || run.sessions.is_some() || !run.regions.is_empty())
+        run.is_repeated() && (has_probes(run) || run.sessions.is_some() || !run.regions.is_empty())
     }) {
         paragraphs.push("The following tables show only the first seed.\n".to_owned());
     }
@@ -128,6 +85,15 @@ pub fn overview(runs: &[RunSummary]) -> String {
     }
     paragraphs.push(describe_runs(runs) + &verdicts(runs));
     paragraphs.join("\n")
+}
+
+/// Explains the ranges among the figures of `runs`.
+pub(crate) fn uncertainty_notes(runs: &[RunSummary]) -> impl Iterator<Item = &'static str> {
+    let lost = "The history does not decide whether some writes were lost, so lost writes are a range.";
+    let notes = [(Measure::Stale, UNCERTAIN_NOTE), (Measure::Lost, lost)].into_iter();
+    notes
+        .filter(|&(measure, _)| runs.iter().any(|run| run.results.figure(measure).uncertain > 0))
+        .map(|(_, note)| note)
 }
 
 fn is_bounded(run: &RunSummary) -> bool {
@@ -165,7 +131,7 @@ fn slow_links_remark(run: &RunSummary) -> Option<String> {
 /// Names the seed of a run, or the range of its seeds.
 pub(crate) fn describe_seeds(run: &RunSummary) -> Option<String> {
     let first = run.seed?;
-    Some(match run.repetitions.as_ref().and_then(|seeds| seeds.runs.last()?.seed) {
+    Some(match run.results.seeds.last().and_then(|last| last.seed).filter(|_| run.is_repeated()) {
         Some(last) => format!("seeds {first} to {last}"),
         None => format!("seed {first}"),
     })
@@ -187,17 +153,18 @@ fn heading(run: &RunSummary) -> String {
 
 /// States what the freshest treatment costs, compared with the treatment whose median read and write together
 /// were fastest. Returns `None` unless there are several treatments, all with successful reads.
-pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
+fn trade_off(runs: &[RunSummary]) -> Option<String> {
     if runs.len() < 2 {
         return None;
     }
-    let median = |run: &RunSummary| run.over_seeds().reads.p50_ms;
-    let latency = |run: &RunSummary| Some(median(run)? + run.over_seeds().writes.p50_ms.unwrap_or(0.0));
-    let stale = |run: &RunSummary| run.over_seeds().stale.proportion();
+    let median = |run: &RunSummary| run.results.figure(Measure::ReadP50Ms).value;
+    let latency =
+        |run: &RunSummary| Some(median(run)? + run.results.figure(Measure::WriteP50Ms).value.unwrap_or(0.0));
+    let stale = |run: &RunSummary| run.stale.proportion();
     let measured =
         runs.iter().map(|run| Some((latency(run)?, stale(run).rate?, run))).collect::<Option<Vec<_>>>()?;
     // The other figures break a tie, so that the order of the treatments does not matter.
-    let p99 = |run: &RunSummary| run.over_seeds().reads.p99_ms.unwrap_or(f64::INFINITY);
+    let p99 = |run: &RunSummary| run.results.figure(Measure::ReadP99Ms).value.unwrap_or(f64::INFINITY);
     let (.., fastest) = *measured
         .iter()
         .min_by(|a, b| a.0.total_cmp(&b.0).then(p99(a.2).total_cmp(&p99(b.2))).then(a.1.total_cmp(&b.1)))?;
@@ -205,11 +172,12 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
     let (.., freshest) = *measured.iter().min_by(|a, b| {
         a.1.total_cmp(&b.1).then(is_bounded(a.2).cmp(&is_bounded(b.2))).then(a.0.total_cmp(&b.0))
     })?;
-    let is_staler = |run: &RunSummary| exceeds(run, freshest, |seed| seed.stale);
+    let is_staler = |run: &RunSummary| exceeds(run, freshest, Measure::Stale);
     if !is_staler(fastest) {
-        let verdict =
-            format!("No level was faster than `{}`, and none was clearly fresher.\n", fastest.treatment);
-        return Some(verdict + &describe_bounds(runs));
+        return Some(format!(
+            "No level was faster than `{}`, and none was clearly fresher.\n",
+            fastest.treatment
+        ));
     }
     let mut sentences = vec![format!(
         "The level `{}` was the fastest, but {} of its reads were stale.",
@@ -228,25 +196,25 @@ pub(crate) fn trade_off(runs: &[RunSummary]) -> Option<String> {
         0 => "no read was stale".to_owned(),
         _ => format!("{} of reads were stale", stale(freshest)),
     };
-    let cost = if exceeds(freshest, fastest, |seed| seed.failed) {
-        format!("but {} of requests failed", percent(freshest.over_seeds().failed.rate))
+    let cost = if exceeds(freshest, fastest, Measure::Failed) {
+        format!("but {} of requests failed", percent(freshest.results.figure(Measure::Failed).value))
     } else {
         format!("at a median read latency of {}", milliseconds(median(freshest)))
     };
     sentences.push(format!("With `{}`, {freshness}, {cost}.", freshest.treatment));
-    Some(sentences.join("\n") + "\n" + &describe_bounds(runs))
+    Some(sentences.join("\n") + "\n")
 }
 
 /// States the age of the stalest read and the share of local reads, for each bounded treatment.
 fn describe_bounds(runs: &[RunSummary]) -> String {
     let describe = |run: &RunSummary| {
-        let seeds = run.over_seeds();
-        let freshness = match seeds.stale.count {
-            0 if seeds.stale.uncertain > 0 => "none is known to be stale".to_owned(),
+        let stalest_ms = run.results.figure(Measure::StalestMs).value;
+        let freshness = match run.stale.count {
+            0 if run.stale.uncertain > 0 => "none is known to be stale".to_owned(),
             0 => "none was stale".to_owned(),
-            _ => format!("the stalest was {} behind", milliseconds(seeds.stalest_ms)),
+            _ => format!("the stalest was {} behind", milliseconds(stalest_ms)),
         };
-        let remark = if seeds.stalest_ms > run.configuration["max_staleness_ms"].as_f64() {
+        let remark = if stalest_ms > run.configuration["max_staleness_ms"].as_f64() {
             "That exceeds the bound, which needs overlapping read and write quorums and no loss of data.\n"
         } else {
             ""
@@ -254,7 +222,7 @@ fn describe_bounds(runs: &[RunSummary]) -> String {
         format!(
             "With `{}`, {} of reads were local, and {freshness}.\n{remark}",
             run.treatment,
-            percent(seeds.local_reads.rate)
+            percent(run.results.figure(Measure::LocalReads).value)
         )
     };
     runs.iter().filter(|run| is_bounded(run)).map(describe).collect()
@@ -262,18 +230,19 @@ fn describe_bounds(runs: &[RunSummary]) -> String {
 
 /// Returns true if a rate was higher in `run` than in `baseline`. If there are enough seeds for a test, the
 /// difference must be significant.
-fn exceeds(run: &RunSummary, baseline: &RunSummary, rate: fn(&Repetition) -> Proportion) -> bool {
-    let [run, baseline] = [run, baseline]
-        .map(|summary| Vec::from_iter(summary.over_seeds().runs.iter().map(rate).map(Rate::from)));
+fn exceeds(run: &RunSummary, baseline: &RunSummary, measure: Measure) -> bool {
+    let [run, baseline] = [run, baseline].map(|summary| SeedResults::rates(&summary.results.seeds, measure));
     PairedDifference::of(&baseline, &run).is_some_and(|excess| {
-        if run.len() < Repetitions::MIN_SEEDS { excess.difference > 0.0 } else { excess.low > 0.0 }
+        if run.len() < ResultTable::MIN_SEEDS { excess.difference > 0.0 } else { excess.low > 0.0 }
     })
 }
 
-/// Returns a sentence for each fault whose effect the runs do not show.
+/// Returns a sentence for each fault whose effect the runs do not show, or about an experiment that can show nothing.
 pub(crate) fn fault_notes(runs: &[RunSummary]) -> Vec<String> {
-    let pooled = Vec::from_iter(runs.iter().map(RunSummary::over_seeds));
-    PhaseTable::new(&pooled).remarks().map(|remark| format!("Note: {remark}.")).collect()
+    let shows_nothing = runs.iter().all(|run| !run.results.figure(Measure::Stale).has_hits());
+    let ideal_network =
+        runs.first().filter(|_| shows_nothing).and_then(|run| describe_ideal_network(&run.configuration));
+    side_by_side(runs).fault_notes().chain(ideal_network).collect()
 }
 
 /// Lists the caveats, and says whether the invariants held.
@@ -294,7 +263,7 @@ fn verdicts(runs: &[RunSummary]) -> String {
                 format!("INVARIANT VIOLATIONS: {}; the first: {}", run.violations.len(), first.description)
             }),
         ];
-        let remarks = run.over_seeds().caveats().chain(remarks.into_iter().flatten());
+        let remarks = run.results.caveats().chain(remarks.into_iter().flatten());
         lines.extend(remarks.map(|remark| format!("{}: {remark}", run.treatment)));
     }
     lines.extend(fault_notes(runs));

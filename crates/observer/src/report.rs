@@ -1,27 +1,24 @@
 //! The HTML reports of runs, comparisons and sweeps. Each is one self-contained page that embeds its data and
 //! its charting library, and loads nothing.
 
-use chinwag_history::history::DataModel;
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::LevelMetrics;
-use chinwag_history::statistics::Rate;
-use chinwag_history::text::{
-    UNCERTAIN_NOTE, WITHIN_RUN_NOTE, count_range, interval, milliseconds, threshold_time,
-};
+use chinwag_history::text::{count_range, milliseconds};
 use maud::{Markup, Render as _, html};
 
 use crate::conditions::describe_runs;
-use crate::overview::{describe_seeds, fault_notes, has_probes, pooled_rows};
+use crate::measures::Measure;
+use crate::overview::{describe_seeds, fault_notes, has_probes, side_by_side, uncertainty_notes};
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
-use crate::sweep::FRESH_99;
-use crate::table::{age_cell, level_name, load, quantile_cell};
+use crate::table::{level_name, load};
 
 mod chart;
 mod comparison;
 mod distributions;
 mod over_time;
 mod page;
+mod phases;
 mod regions;
 mod reproduce;
 mod results;
@@ -30,7 +27,7 @@ mod sweep;
 mod timeline;
 
 pub use comparison::comparison_report;
-use page::{Page, Section, group_digits, typeset};
+use page::{Page, Section, group_digits};
 pub use sweep::{SweepInfo, sweep_report};
 
 /// The maximum number of scenario steps, violations or nodes that the page lists.
@@ -44,30 +41,20 @@ pub fn report(summary: &RunSummary) -> String {
         "" => scenario.to_owned(),
         treatment => format!("{scenario}: {treatment}"),
     };
-    // If the load generator was the bottleneck, the reader must learn that before reading any results.
-    let (load_warning, load_footnote) = match summary.load.bottleneck() {
-        Some(_) => (Some(load_section(summary)), None),
-        None => (None, Some(load_section(summary))),
-    };
     let sections = [
         violations(&summary.violations),
         results::registers(summary),
-        load_warning,
-        Some(over_time::timeline_section(summary)),
+        load_warning(summary),
+        over_time::timeline_section(summary),
         has_probes(summary).then(|| results::visibility(summary)),
-        Some(results::latency(summary)),
+        results::predictions(summary),
+        distributions::latency_section(&Series::by_level(summary)),
         regions::regions_section(
             "Regions",
             RegionTable::clients([("", summary)]).into_iter().chain(RegionTable::details(summary)),
         ),
         results::sessions(summary),
-        Some(results::distributions(summary)),
-        over_time::coordinators_section(summary),
         space_time::worst_reads(&summary.worst_reads),
-        summary.linearizability.is_none().then(|| over_time::recovery_section(summary)),
-        Some(results::levels(summary)),
-        results::predictions(summary),
-        load_footnote,
         Some(reproduce::command(summary)),
         Some(reproduce::definitions()),
     ];
@@ -88,91 +75,37 @@ fn facts(summary: &RunSummary) -> String {
     let on = configured("nodes").map_or_else(String::new, |nodes| format!(" on {nodes} nodes"));
     let n = configured("n").map_or_else(String::new, |n| format!(" · {n} replicas of each key"));
     let seed = describe_seeds(summary).unwrap_or_else(|| "no seed".to_owned());
-    let seeds = summary.over_seeds();
-    let runs = if seeds.runs.len() > 1 { format!("{} runs of ", seeds.runs.len()) } else { String::new() };
+    let runs = if summary.is_repeated() {
+        format!("{} runs of ", summary.results.seeds.len())
+    } else {
+        String::new()
+    };
     format!(
         "{} operations in {runs}{}{on}{n} · {seed}",
-        group_digits(seeds.failed.n),
+        group_digits(summary.results.figure(Measure::Failed).n),
         milliseconds(Some(summary.duration_ms)),
     )
 }
 
 fn headline(summary: &RunSummary) -> Markup {
-    let stale = summary.stale;
-    let pooled = summary.over_seeds().stale.proportion();
-    let lead = match pooled.rate {
-        Some(_) => format!("{pooled} of reads were stale"),
-        None => "No read was answered".to_owned(),
-    };
-    let with_reads = summary.levels.iter().filter(|level| level.reads > 0);
-    let at_level = with_reads.clone().filter(|_| with_reads.clone().count() > 1).map(|level| {
-        let stale = level.stale;
-        let label = html! {
-            "stale at " code { (level_name(level)) } ": " (typeset(&interval(&stale)))
-            " of " (group_digits(stale.n)) " reads"
-        };
-        (typeset(&stale.proportion().to_string()), label)
-    });
-    let fresh_after = with_reads.clone().map(|level| match &level.visibility {
-        Some(curve) => (
-            typeset(&threshold_time(curve, FRESH_99)),
-            html! { "time until 99 % of reads at " code { (level_name(level)) } " were fresh" },
-        ),
-        None => (
-            typeset(&age_cell(level.age.p99_ms, &level.stale)),
-            html! { "p99 of the age of reads at " code { (level_name(level)) } },
-        ),
-    });
-    let p99 =
-        (typeset(&quantile_cell(&summary.latency.reads, 0.99)), "p99 of the response time of reads".render());
-    let converged = match summary.converged_after_ms {
-        Some(after) => (milliseconds(Some(after)), "until all replicas converged, after writes stopped"),
-        None => ("not observed".to_owned(), "convergence of all replicas"),
-    };
-    let invariants = (group_digits(summary.violations.len() as u64), "invariant violations");
-    let converged = summary.linearizability.is_none().then_some(converged);
-    let rest = [
-        invariants,
-        (group_digits(summary.unknown), "requests with an unknown outcome"),
-        (group_digits(summary.rejected), "rejected requests, which had no effect"),
-    ];
-    let cards = at_level
-        .chain(fresh_after)
-        .chain([p99])
-        .chain(converged.into_iter().chain(rest).map(|(number, label)| (number, label.render())));
-    let meaning = match summary.model {
-        DataModel::Siblings | DataModel::Set | DataModel::List | DataModel::Counter => {
-            "A read is stale if it missed any write that had been acknowledged before it was sent."
-        }
-        DataModel::Register => {
-            "The store keeps only the last value of each key (model: register). A read is stale if a newer write had been \
-             acknowledged before the read was sent. A write is newer if it began after the returned write had ended, \
-             or if the two overlap and the store ordered it last."
-        }
-    };
+    let runs = std::slice::from_ref(summary);
+    let stale = summary.stale.proportion();
+    let lost = summary.results.figure(Measure::Lost).proportion();
     html! {
-        p.lead { (lead) }
-        @if let Some(undecided) = summary.describe_undecided() { p.broken { "Warning: " (undecided) "." } }
-        @if pooled.uncertain > 0 { p.under { (UNCERTAIN_NOTE) } }
-        @if summary.repetitions.is_some() {
-            (page::table("", &["all seeds"], pooled_rows(std::slice::from_ref(summary))))
-            p { b { "The rest of this page shows only the first seed." } }
-        } @else if !summary.phases.is_empty() {
-            (page::table("", &[&summary.treatment], pooled_rows(std::slice::from_ref(summary))))
+        p.lead {
+            @if stale.n > 0 { (stale) " of reads were stale" } @else { "No read was answered" }
+            @if lost.count > 0 { ", and " (count_range(lost)) " of " (group_digits(lost.n)) " writes were lost" }
         }
+        @if let Some(undecided) = summary.describe_undecided() { p.broken { "Warning: " (undecided) "." } }
+        (phases::phase_chart(&[(&summary.treatment, &summary.results)]))
+        (phases::results_table(&[&summary.treatment], &side_by_side(runs)))
+        @for note in uncertainty_notes(runs) { p.note { (note) } }
         @if let Some(unconverged) = summary.describe_unconverged() { p { "At the end, " (unconverged) "." } }
-        @for note in fault_notes(std::slice::from_ref(summary)) { p.note { (note) } }
-        p.under { (with_interval(&stale)) ". " (meaning) " " (WITHIN_RUN_NOTE) }
-        (page::cards(cards))
-        p { (describe_runs(std::slice::from_ref(summary))) }
+        @if summary.failed_to_converge() { p.broken { "The replicas did not converge." } }
+        @for note in fault_notes(runs) { p.note { (note) } }
+        p.note { (describe_runs(runs)) }
+        @if summary.is_repeated() { p { b { "The rest of this page shows only the first seed." } } }
     }
-}
-
-/// Formats a count of reads and the confidence interval of its fraction.
-fn with_interval(rate: &Rate) -> String {
-    let count = count_range(rate.proportion());
-    let n = group_digits(rate.n);
-    format!("{count} of {n} answered reads (95 % confidence interval: {})", typeset(&interval(rate)))
 }
 
 fn violations(violations: &[InvariantViolation]) -> Option<Section> {
@@ -203,15 +136,16 @@ fn and_more(count: usize) -> Markup {
     }
 }
 
-/// Renders the section on whether the workload kept to its schedule.
-fn load_section(summary: &RunSummary) -> Section {
+/// Renders a warning if the load generator was the bottleneck, which the reader must learn before any details.
+fn load_warning(summary: &RunSummary) -> Option<Section> {
+    summary.load.bottleneck()?;
     let body = html! {
         ul {
             li { (summary.unsent) " scheduled operations were never sent" }
             @for line in load(&summary.load) { li { (line) } }
         }
     };
-    Section { is_warning: summary.load.bottleneck().is_some(), ..Section::new("Load generator", body) }
+    Some(Section { is_warning: true, ..Section::new("Load generator", body) })
 }
 
 /// The data of one color in a chart: one consistency level of one run.

@@ -22,6 +22,7 @@ mod document;
 mod error;
 mod file;
 mod grid;
+mod ignored;
 mod like;
 mod regions;
 mod replication;
@@ -33,7 +34,7 @@ mod values;
 mod workload;
 mod ycsb;
 
-use chinwag_fuzz_net::Scenario;
+use chinwag_fuzz_net::{Scenario, StepKind};
 use chinwag_history::history::ConsistencyLevel;
 use chinwag_node::membership::N_MAX;
 use chinwag_node::{BucketKind, ReadFanout, ReadPolicy, ReadRepair};
@@ -41,7 +42,7 @@ pub use document::Override;
 pub use error::{InvalidSetting, SpecError, SpecProblem};
 pub use file::ExperimentFile;
 pub use grid::{GridPoint, SweepGrid};
-pub use like::StorePreset;
+pub use like::StoreModel;
 pub use regions::{RegionProblem, RegionSpec};
 pub use replication::{ParseTreatmentError, ReplicationSpec, TimestampSource, Treatment};
 pub use sampling::{Precision, SamplingPlan, SeedRange};
@@ -153,8 +154,14 @@ impl ExperimentSpec {
             },
             hinted_handoff: self.replication.hinted_handoff,
             hint_window: self.replication.hint_window.0,
+            hint_period: self.replication.hint_period.0,
             catch_up: self.replication.catch_up,
             wall_clock_timestamps: self.replication.timestamps == TimestampSource::WallClock,
+            // The checks find missed ring changes and replaced disks.
+            skip_startup_checks: self.replication.like.is_some()
+                && ![StepKind::Ring, StepKind::Disk, StepKind::LoseDisk]
+                    .into_iter()
+                    .any(|kind| scenario.uses(kind)),
             require_convergence: self.replication.require_convergence,
             kind: self.kind(),
             data_type: self.workload.workload.data_type().unwrap_or(WorkloadDataType::Counter),
@@ -207,7 +214,7 @@ impl ExperimentSpec {
         }
     }
 
-    /// Returns true if the nodes follow a preset, or take their timestamps from wall clocks.
+    /// Returns true if the nodes follow a model, or take their timestamps from wall clocks.
     #[must_use]
     pub fn models_another_store(&self) -> bool {
         self.replication.like.is_some() || self.replication.timestamps == TimestampSource::WallClock
@@ -260,7 +267,7 @@ impl ExperimentSpec {
             "kind": cluster.kind,
             "consistency": self.treatment().levels,
             "write_consistency": workload.write_consistency,
-            "strict": workload.strict,
+            "strict": workload.strict || !self.replication.has_fallbacks(),
             "max_staleness_ms": workload.max_staleness.map(|bound| bound.as_secs_f64() * 1000.0),
             "read_fanout": self.replication.read_fanout,
             "speculative_retry_ms": self.replication.speculative_retry.as_secs_f64() * 1000.0,
@@ -270,11 +277,13 @@ impl ExperimentSpec {
             "anti_entropy_ms": cluster.anti_entropy.map(|interval| interval.as_secs_f64() * 1000.0),
             "scenario": scenario,
         });
-        let ReplicationSpec { like, timestamps, hint_window, catch_up, .. } = self.replication;
+        let ReplicationSpec { model, timestamps, hint_window, hint_period, catch_up, .. } = &self.replication;
         let rare_settings = [
-            like.map(|store| ("like", json!(store))),
+            model.as_ref().map(|model| ("like", json!(model.name))),
+            model.as_ref().map(|model| ("like_description", json!(model.description))),
             cluster.wall_clock_timestamps.then(|| ("timestamps", json!(timestamps))),
             hint_window.0.map(|_| ("hint_window", json!(hint_window.to_string()))),
+            hint_period.0.map(|_| ("hint_period", json!(hint_period.to_string()))),
             (!catch_up).then_some(("catch_up", json!(false))),
             self.scenario.nemesis().map(|_| ("random_faults", json!(true))),
             self.scenario.changes_clocks().then_some(("clock_faults", json!(true))),
@@ -291,8 +300,10 @@ impl ExperimentSpec {
     }
 }
 
-#[cfg(test)]
-mod tests;
+/// Returns the value at the dotted `path` of a serialized spec.
+fn setting_value<'a>(spec: &'a Json, path: &str) -> Option<&'a Json> {
+    path.split('.').try_fold(spec, |table, key| table.get(key))
+}
 
 /// Checks that a cluster that begins with `nodes` members and the replication factor `n` has enough members before
 /// `scenario` adds any, and for each replication factor that `scenario` sets.
@@ -312,3 +323,6 @@ fn check_growth(scenario: &Scenario, n: u8, mut nodes: usize) -> Result<(), Inva
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,9 +1,7 @@
 //! The summary: one serializable record of a run's configuration, measurements and violations. The report and
 //! the table show nothing else. The schema is documented in `docs/reference/summary.md`.
 
-use std::collections::BTreeMap;
 use std::ops::AddAssign;
-use std::time::Duration;
 
 use chinwag_history::explain::{StaleReadExplanation, worst_by_cause};
 use chinwag_history::history::{DataModel, History, ScenarioEvent};
@@ -13,49 +11,39 @@ use chinwag_history::metrics::{
 };
 use chinwag_history::pacing::LoadSummary;
 use chinwag_history::predict::{ComparisonSettings, MeasuredDelays, PbsComparison, RealizedDelays};
-use chinwag_history::statistics::{Proportion, Rate};
+use chinwag_history::statistics::Rate;
 use chinwag_node::NodeActivity;
 use serde::{Deserialize, Serialize};
 
 use crate::failure_detection::FailureDetectorStats;
+use crate::measures::ResultTable;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
 
 mod phases;
 mod repetitions;
-mod traffic;
+mod upgrade;
 
-pub use phases::{Agreement, Phase, UnconvergedKeys};
-pub use repetitions::{RepeatedRun, Repetition, Repetitions};
-pub use traffic::{Traffic, TrafficPerRequest};
+pub use phases::Phase;
+pub use repetitions::RepeatedRun;
+pub(crate) use upgrade::{OLDEST_SCHEMA_VERSION, upgrade};
 
 /// The version of the schema. It is incremented when a field changes its meaning or is removed.
-pub const SCHEMA_VERSION: u32 = 3;
+pub const SCHEMA_VERSION: u32 = 4;
 
-/// The complete results of one run. Scripts can rely on `stale.rate`, `unknown` and `converged_after_ms`.
+/// The complete results of one treatment. `stale`, `results` and the verdicts on invariants cover all seeds, and the other
+/// measurements are details of the first seed. Scripts can rely on `stale.rate`, `unknown` and `converged_after_ms`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunSummary {
     /// The [`SCHEMA_VERSION`] of the program that wrote this summary.
     pub schema_version: u32,
     /// The fraction of successful reads that were stale, over all consistency levels.
     pub stale: Rate,
-    /// See [`HistoryMetrics::stalest_ms`].
-    pub stalest_ms: Option<f64>,
-    /// The fraction of successful reads that were [local](chinwag_history::metrics::local_reads).
-    pub local_reads: Proportion,
-    /// The results of each phase, in time order. Empty if the scenario has no steps.
-    #[serde(default)]
-    pub phases: Vec<Phase>,
-    /// See [`lost_to_skew`](chinwag_history::metrics::lost_to_skew).
-    pub lost_to_skew: Option<Proportion>,
-    /// The processor time that the busiest node's requests need at its normal speed, as a fraction of the scenario's
-    /// duration. `None` unless the run was simulated. Of several seeds, the highest value counts.
-    pub utilization: Option<f64>,
+    /// The figures of each seed and each phase.
+    pub results: ResultTable,
     /// The keys whose replicas still differed at the end, if the settings explain the difference. Of several seeds, the
     /// one with the most keys counts.
     pub unconverged: Option<UnconvergedKeys>,
-    /// The traffic between the nodes. `None` for an external store.
-    pub traffic: Option<Traffic>,
     /// The number of operations whose outcome the clients never learned.
     pub unknown: u64,
     /// The number of planned operations that were not sent, because the run or its write period had ended, or
@@ -76,10 +64,6 @@ pub struct RunSummary {
     pub treatment: String,
     /// The seed of the workload and the faults, if there was one.
     pub seed: Option<u64>,
-    /// The results of all seeds, if the run was repeated. The other measurements are those of the first seed,
-    /// while the verdicts on invariants cover all seeds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repetitions: Option<Repetitions>,
     /// The command that reproduces the run.
     pub command: String,
     /// The program that wrote this summary, with its version.
@@ -124,8 +108,6 @@ pub struct RunSummary {
     pub exchanges: Vec<ExchangeRecord>,
     /// The number of divergent keys over time.
     pub divergence: Divergence,
-    /// How soon after the end of writes the replicas converged.
-    pub convergence: Convergence,
     /// The accuracy and speed of the failure detector. `None` for an external store.
     pub failure_detector: Option<FailureDetectorStats>,
     /// The delays that messages actually had.
@@ -262,49 +244,15 @@ pub struct DivergenceSample {
     pub differing: u64,
 }
 
-/// How soon after the end of writes the replicas of each key converged and stayed
-/// converged. Each time is that of the first poll that showed convergence. For nodes in this process, the
-/// pause between polls is 5 % of the time since the end of writes, but from 1 to 50 ms.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Convergence {
-    /// The total number of keys. Keys that did not converge during the run are in no step.
+/// The keys whose replicas had not converged when a run stopped waiting, for a reason that its settings give.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct UnconvergedKeys {
+    /// The number of keys whose replicas differed. A stopped node of an external store counts as different.
     pub keys: u64,
-    /// The cumulative number of converged keys, in time order.
-    pub steps: Vec<ConvergenceStep>,
-}
-
-/// One step of [`Convergence`].
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct ConvergenceStep {
-    /// Milliseconds since the end of writes.
-    pub after_ms: f64,
-    /// The number of keys that had converged by then.
-    pub converged: u64,
-}
-
-impl Convergence {
-    /// Builds the steps from the total number of `keys` and the convergence time of each key that converged.
-    #[must_use]
-    pub fn new(keys: u64, times: impl Iterator<Item = Duration>) -> Self {
-        let mut counts: BTreeMap<Duration, u64> = BTreeMap::new();
-        for time in times {
-            *counts.entry(time).or_default() += 1;
-        }
-        let mut converged = 0;
-        let steps = counts.into_iter().map(|(time, count)| {
-            converged += count;
-            ConvergenceStep { after_ms: time.as_secs_f64() * 1000.0, converged }
-        });
-        Self { keys, steps: steps.collect() }
-    }
-
-    /// Returns the time in milliseconds by which this fraction of all keys had converged, or `None` if it
-    /// never did.
-    #[must_use]
-    pub fn time_to_reach_ms(&self, fraction: f64) -> Option<f64> {
-        let step = self.steps.iter().find(|step| step.converged as f64 / self.keys as f64 >= fraction);
-        step.map(|step| step.after_ms)
-    }
+    /// The number of all keys.
+    pub of: u64,
+    /// The reason, as a clause.
+    pub cause: String,
 }
 
 /// The inputs of a summary that do not come from the history.
@@ -336,20 +284,10 @@ pub struct RunDetails {
     pub exchanges: Vec<ExchangeRecord>,
     /// The number of divergent keys over time.
     pub divergence: Divergence,
-    /// How soon after the end of writes the replicas converged.
-    pub convergence: Convergence,
     /// The accuracy and speed of the failure detector. `None` for an external store.
     pub failure_detector: Option<FailureDetectorStats>,
-    /// The phases, whose requests the metrics have counted.
-    pub phases: Vec<Phase>,
-    /// See [`RunSummary::lost_to_skew`].
-    pub lost_to_skew: Option<Proportion>,
-    /// See [`RunSummary::utilization`].
-    pub utilization: Option<f64>,
     /// See [`RunSummary::unconverged`].
     pub unconverged: Option<UnconvergedKeys>,
-    /// See [`RunSummary::traffic`].
-    pub traffic: Option<Traffic>,
     /// See [`RunSummary::region_bytes`].
     pub region_bytes: Vec<Vec<u64>>,
     /// The effect of the session guarantees, if the workload used any.
@@ -361,14 +299,14 @@ pub struct RunDetails {
 }
 
 impl RunSummary {
-    /// Returns the fraction of requests that were rejected or whose outcome is unknown.
+    /// Returns true if the treatment ran with several seeds.
     #[must_use]
-    pub fn failed(&self) -> Proportion {
-        Proportion::new(self.rejected.saturating_add(self.unknown), self.operations)
+    pub const fn is_repeated(&self) -> bool {
+        self.results.seeds.len() > 1
     }
 
     /// Builds the summary of a history from its metrics. The seed, scenario and configuration come from the
-    /// history's header.
+    /// history's header. The table of results is empty; [`RepeatedRun`] fills it.
     #[must_use]
     pub fn new(history: &History, metrics: HistoryMetrics, details: RunDetails) -> Self {
         let header = &history.header;
@@ -377,18 +315,8 @@ impl RunSummary {
         Self {
             schema_version: SCHEMA_VERSION,
             stale: metrics.stale,
-            stalest_ms: metrics.stalest_ms,
-            local_reads: metrics.local_reads,
-            phases: details
-                .phases
-                .into_iter()
-                .zip(metrics.phases)
-                .map(|(phase, counts)| Phase { counts, ..phase })
-                .collect(),
-            lost_to_skew: details.lost_to_skew,
-            utilization: details.utilization,
+            results: ResultTable::default(),
             unconverged: details.unconverged,
-            traffic: details.traffic,
             unknown: metrics.unknown,
             unsent: details.unsent,
             load: details.load,
@@ -415,11 +343,9 @@ impl RunSummary {
             region_bytes: details.region_bytes,
             events: history.events.clone(),
             faults: details.faults,
-            repetitions: None,
             repairs: details.repairs,
             exchanges: details.exchanges,
             divergence: details.divergence,
-            convergence: details.convergence,
             failure_detector: details.failure_detector,
             sessions: details.sessions,
             linearizability: details.linearizability,
@@ -441,9 +367,9 @@ impl RunSummary {
 
     /// Says how many keys did not converge and why, if the settings explain it.
     pub(crate) fn describe_unconverged(&self) -> Option<String> {
-        let UnconvergedKeys { keys, cause } = self.unconverged.as_ref()?;
-        let bound = if self.repetitions.is_some() { "up to " } else { "" };
-        Some(format!("{bound}{keys} of {} keys did not converge, because {cause}", self.convergence.keys))
+        let UnconvergedKeys { keys, of, cause } = self.unconverged.as_ref()?;
+        let bound = if self.is_repeated() { "up to " } else { "" };
+        Some(format!("{bound}{keys} of {of} keys did not converge, because {cause}"))
     }
 
     /// Says why some invariants are undecided, if they are.

@@ -7,15 +7,15 @@
 //! configurations.
 //!
 //! ```
+//! use chinwag_observer::measures::{Measure, ResultTable};
 //! use chinwag_observer::spec::ExperimentFile;
-//! use chinwag_observer::sweep::Measurements;
 //!
 //! let grid = ExperimentFile::parse("x.toml", "duration = '100ms'\nsweep = { seeds = 2, r = [1, 2] }")?.grid(&[])?;
 //! for point in &grid.points {
 //!     let configuration = grid.configuration(point);
 //!     let runs = grid.sampling.seeds.range().map(|seed| configuration.sample(seed));
-//!     let measured: Measurements = runs.collect::<Result<_, _>>()?;
-//!     println!("{}: {}", configuration.label, grid.sampling.estimate(&measured.stale_by_seed()));
+//!     let results: ResultTable = runs.collect::<Result<_, _>>()?;
+//!     println!("{}: {}", configuration.label, results.figure(Measure::Stale).rate());
 //! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -23,7 +23,6 @@
 mod comparison;
 mod configuration;
 mod freshness;
-mod measurements;
 mod results;
 mod stopping;
 mod text;
@@ -32,10 +31,9 @@ pub use comparison::{SweepCondition, SweepRow, SweepSummary};
 pub(crate) use comparison::{axis_name, group_by, is_choice};
 pub use configuration::{SimulationError, TrialConfiguration};
 pub use freshness::ProbeResults;
-pub use measurements::{LatencyStats, Measurements, RunSamples, SweepRun};
 pub use results::{PointResult, SweepResults};
 pub use stopping::SeedBatch;
-pub(crate) use text::FRESH_99;
+pub use text::SweepTable;
 
 #[cfg(test)]
 mod tests;

@@ -15,38 +15,32 @@ use chinwag_history::text::{
 use crate::overview::has_probes;
 use crate::regions::RegionTable;
 use crate::sessions::SessionResults;
-use crate::summary::{RunSummary, TrafficPerRequest};
+use crate::summary::RunSummary;
 
 /// Formats one cell from the metrics of a consistency level.
 type CellFormatter = fn(&LevelMetrics) -> String;
 
-/// A row of the table: its name, indented if it belongs to a heading; its cell formatter, absent for a plain
-/// heading; and the formatter of the 95 % confidence interval that the HTML report shows next to the cell.
-pub(crate) struct MetricRow {
-    pub(crate) name: &'static str,
-    pub(crate) cell: Option<CellFormatter>,
-    pub(crate) within: Option<CellFormatter>,
+/// A row of the table: its name, indented if it belongs to a heading, and its cell formatter, absent for a plain heading.
+struct MetricRow {
+    name: &'static str,
+    cell: Option<CellFormatter>,
 }
 
 impl MetricRow {
     const fn heading(name: &'static str) -> Self {
-        Self { name, cell: None, within: None }
+        Self { name, cell: None }
     }
 
     const fn new(name: &'static str, cell: CellFormatter) -> Self {
-        Self { name, cell: Some(cell), within: None }
-    }
-
-    const fn within(self, within: CellFormatter) -> Self {
-        Self { within: Some(within), ..self }
+        Self { name, cell: Some(cell) }
     }
 }
 
 /// The name of the row that shows the confidence interval of the row above it.
-pub(crate) const INTERVAL_ROW: &str = "  95 % interval";
+const INTERVAL_ROW: &str = "  95 % interval";
 
 /// Returns the rows of a run's table, from top to bottom.
-pub(crate) fn rows(summary: &RunSummary) -> impl Iterator<Item = &'static MetricRow> + use<> {
+fn rows(summary: &RunSummary) -> impl Iterator<Item = &'static MetricRow> + use<> {
     [STALE_ROWS, if has_probes(summary) { VISIBILITY_ROWS } else { AGE_ROWS }, OTHER_ROWS]
         .into_iter()
         .flatten()
@@ -54,8 +48,7 @@ pub(crate) fn rows(summary: &RunSummary) -> impl Iterator<Item = &'static Metric
 
 const STALE_ROWS: &[MetricRow] = &[
     MetricRow::new("stale reads", |level| count_range(level.stale.proportion())),
-    MetricRow::new("  rate", |level| level.stale.proportion().to_string())
-        .within(|level| interval(&level.stale)),
+    MetricRow::new("  rate", |level| level.stale.proportion().to_string()),
     MetricRow::new(INTERVAL_ROW, |level| interval(&level.stale)),
 ];
 
@@ -69,14 +62,13 @@ const AGE_ROWS: &[MetricRow] = &[
 
 const VISIBILITY_ROWS: &[MetricRow] = &[
     MetricRow::heading("fresh after"),
-    MetricRow::new("  50 % of reads", |level| fresh_after(level, 0))
-        .within(|level| fresh_after_interval(level, 0)),
+    MetricRow::new("  50 % of reads", |level| fresh_after(level, 0)),
     MetricRow::new(INTERVAL_ROW, |level| fresh_after_interval(level, 0)),
-    MetricRow::new("  90 %", |level| fresh_after(level, 1)).within(|level| fresh_after_interval(level, 1)),
+    MetricRow::new("  90 %", |level| fresh_after(level, 1)),
     MetricRow::new(INTERVAL_ROW, |level| fresh_after_interval(level, 1)),
-    MetricRow::new("  99 %", |level| fresh_after(level, 2)).within(|level| fresh_after_interval(level, 2)),
+    MetricRow::new("  99 %", |level| fresh_after(level, 2)),
     MetricRow::new(INTERVAL_ROW, |level| fresh_after_interval(level, 2)),
-    MetricRow::new("  99.9 %", |level| fresh_after(level, 3)).within(|level| fresh_after_interval(level, 3)),
+    MetricRow::new("  99.9 %", |level| fresh_after(level, 3)),
     MetricRow::new(INTERVAL_ROW, |level| fresh_after_interval(level, 3)),
 ];
 
@@ -114,12 +106,11 @@ const OTHER_ROWS: &[MetricRow] = &[
 #[must_use]
 pub fn table(summary: &RunSummary) -> String {
     let mut lines = vec![(String::new(), summary.levels.iter().map(level_name).collect())];
-    for MetricRow { name, cell, .. } in rows(summary) {
+    for MetricRow { name, cell } in rows(summary) {
         let cells = summary.levels.iter().filter_map(|level| cell.map(|cell| cell(level))).collect();
         lines.push(((*name).to_owned(), cells));
     }
     let mut text = format!("{}\n{WITHIN_RUN_NOTE}\n\n", aligned(&lines));
-    text.extend(whole_run_figures(summary).map(|(name, figure)| format!("{name}: {figure}\n")));
     text.extend(RegionTable::details(summary).into_iter().map(|table| table.into_text() + "\n"));
     text.extend(summary.sessions.as_ref().map(SessionResults::table));
     text.push_str(
@@ -139,21 +130,6 @@ pub fn table(summary: &RunSummary) -> String {
     text
 }
 
-/// Returns the names and the values of the figures that cover all levels, as far as they are known.
-pub(crate) fn whole_run_figures(
-    summary: &RunSummary,
-) -> impl Iterator<Item = (&'static str, String)> + use<> {
-    let per_request = TrafficPerRequest::of([(summary.traffic, summary.operations)]);
-    let [messages, bytes] = per_request.cells();
-    let figures = [
-        summary.stalest_ms.map(|age_ms| ("Stalest read", stalest_cell(Some(age_ms), &summary.stale))),
-        summary.local_reads.rate.map(|rate| ("Local reads", percent(Some(rate)))),
-        per_request.messages.map(|_| ("Messages per request", messages)),
-        per_request.bytes.map(|_| ("Bytes per request", bytes)),
-    ];
-    figures.into_iter().flatten()
-}
-
 /// Names a consistency level. A bare number of replicas would not say whether reads or writes have used it.
 pub(crate) fn level_name(metrics: &LevelMetrics) -> String {
     match metrics.level {
@@ -164,13 +140,8 @@ pub(crate) fn level_name(metrics: &LevelMetrics) -> String {
     }
 }
 
-/// Formats the age of the stalest of the reads that `stale` counts.
-pub(crate) fn stalest_cell(age_ms: Option<f64>, stale: &Rate) -> String {
-    if age_ms == Some(0.0) && stale.uncertain == 0 { "none".to_owned() } else { age_cell(age_ms, stale) }
-}
-
 /// Formats an age of the reads that `stale` counts. Uncertain reads make the age a lower bound.
-pub(crate) fn age_cell(age_ms: Option<f64>, stale: &Rate) -> String {
+fn age_cell(age_ms: Option<f64>, stale: &Rate) -> String {
     match age_ms {
         None if stale.n > 0 => "too few reads".to_owned(),
         Some(_) if stale.uncertain > 0 => format!(">= {}", milliseconds(age_ms)),
@@ -199,20 +170,10 @@ fn describe_replicas(summary: &RunSummary) -> String {
         let max = percent(Some(max));
         text.push_str(&format!("Divergent keys: mean {mean}, max {max}\n"));
     }
-    text.push_str(&match summary.converged_after_ms {
-        Some(after) => {
-            let [p50, p99] =
-                [0.5, 0.99].map(|share| milliseconds(summary.convergence.time_to_reach_ms(share)));
-            let all = milliseconds(Some(after));
-            format!(
-                "Convergence: {all} after writes stopped (50 % of keys within {p50}, 99 % within {p99})\n"
-            )
-        }
-        None if summary.failed_to_converge() => "Convergence: not observed\n".to_owned(),
-        None => {
-            summary.describe_unconverged().map(|text| format!("Convergence: {text}\n")).unwrap_or_default()
-        }
-    });
+    if summary.failed_to_converge() {
+        text.push_str("Convergence: not observed\n");
+    }
+    text.extend(summary.describe_unconverged().map(|reason| format!("Convergence: {reason}\n")));
     text
 }
 
@@ -281,25 +242,14 @@ pub(crate) fn quantile_cell(latency: &LatencyDistribution, quantile: f64) -> Str
 
 /// Formats a latency quantile, prefixed with `>=` if it falls among the operations that timed out, whose
 /// latencies are only lower bounds.
-pub(crate) fn format_quantile(latency: &LatencyDistribution, value: Option<f64>, tail: f64) -> String {
+fn format_quantile(latency: &LatencyDistribution, value: Option<f64>, tail: f64) -> String {
     let is_lower_bound = is_among_timeouts(tail, latency.censored, latency.n);
     let mark = if is_lower_bound && value.is_some() { ">= " } else { "" };
     format!("{mark}{}", milliseconds(value))
 }
 
-/// Formats the confidence interval of a latency quantile, which may have no upper bound.
-pub(crate) fn quantile_interval(latency: &LatencyDistribution, quantile: f64) -> String {
-    let Some(found) = latency.at(quantile) else { return "-".to_owned() };
-    let low = milliseconds(Some(found.low_ms));
-    match found.high_ms.map(|high| milliseconds(Some(high))) {
-        None => format!("at least {low}"),
-        Some(high) if high == low => "below resolution".to_owned(),
-        Some(high) => format!("{low} - {high}"),
-    }
-}
-
 /// Returns the fraction of reads that missed more than one write.
-pub(crate) fn missed_more_than_one(level: &LevelMetrics) -> Option<f64> {
+fn missed_more_than_one(level: &LevelMetrics) -> Option<f64> {
     (level.reads > 0).then(|| level.k_staleness.exceeding.get(1).copied().unwrap_or(0.0))
 }
 

@@ -52,7 +52,9 @@ class Toy(ManagedAdapter):
     async def get(self, request):
         if request.node in self.unreadable:
             raise ValueError("unreadable")
-        values = await self.send(self.primary if request.level == "primary" else request.node, key=request.key)
+        node = self.primary if request.level == "primary" else request.node
+        values, version = await self.send(node, key=request.key)
+        request.store_order = version if "ordered" in OPTIONS else None
         self.reads += 1
         return Siblings(values, json.dumps(values)) if self.model == "siblings" else next(iter(values), None)
 
@@ -79,7 +81,8 @@ class Toy(ManagedAdapter):
     async def write(self, request, values):
         request.node = self.primary
         replaces = json.loads(request.context or "[]") if self.model == "siblings" else None
-        await self.send(self.primary, key=request.key, values=values, replaces=replaces)
+        _, version = await self.send(self.primary, key=request.key, values=values, replaces=replaces)
+        request.store_order = version if "ordered" in OPTIONS else None
 
     async def send(self, node, **request):
         idle = self.idle[node]

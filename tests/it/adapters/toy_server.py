@@ -10,6 +10,7 @@ from collections import defaultdict
 from contextlib import suppress
 
 data = defaultdict(list)
+versions = defaultdict(int)
 port, *replica_ports = map(int, sys.argv[1:])
 replicas = {}
 
@@ -22,11 +23,12 @@ async def serve(reader, writer):
             if "values" in request:
                 replaces = data[key] if request["replaces"] is None else request["replaces"]
                 data[key] = [value for value in data[key] if value not in replaces] + request["values"]
+                versions[key] += 1
                 for replica in replica_ports:
                     if replica not in replicas:
                         replicas[replica] = await asyncio.open_connection("127.0.0.1", replica)
                     replicas[replica][1].write(line)
-            writer.write(json.dumps(data[key]).encode() + b"\n")
+            writer.write(json.dumps([data[key], versions[key]]).encode() + b"\n")
 
 
 async def main():

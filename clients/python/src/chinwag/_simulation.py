@@ -266,7 +266,7 @@ class SeedRun:
     digest: str = ""
     """The hash of all messages to and from the simulator."""
     result: object = None
-    samples: object = None
+    samples: Any = None
     """The simulator's measurements."""
 
     def simulate(self, simulator: Simulator, is_measured: bool = False) -> None:

@@ -4,11 +4,17 @@ The program validates the settings and computes the statistics. Its progress, it
 printed as in a terminal. In every DataFrame, a value that was not measured is NaN or NA, a rate is a fraction
 from 0 to 1, and a column whose name ends in `_ms` holds milliseconds.
 
+Each result has the attribute `table`, with one row per configuration, seed, phase and measure, and wide
+DataFrames with columns for each measure of docs/reference/measures.md. A rate such as `stale` has the columns
+`stale_rate`, `stale_count`, `stale_uncertain` and `stale_n`. Another measure, such as `read_p99_ms`, has a
+column with its own name, and the columns `read_p99_ms_n` and `read_p99_ms_is_lower_bound`. The suffixes
+`_low` and `_high` give the 95 % confidence interval, which needs several seeds.
+
 Example:
     from chinwag import experiments
 
     result = experiments.sweep("quiet", {"links.latency": "20ms"}, over={"r": [1, 2]}, seeds=5)
-    result.configurations[["consistency", "stale_rate", "low", "high"]]
+    result.configurations[["consistency", "stale_rate", "stale_low", "stale_high"]]
 """
 
 import hashlib
@@ -53,40 +59,36 @@ _UNDECIDED = 4
 _VIOLATION = 5
 _FINAL_READS_SESSION = 2**32 - 1
 _PROGRESS_SECONDS = 2
+_FLAGS = {"is_lower_bound": False}
+"""The defaults of the fields that a figure may omit."""
 
 
 @dataclass(frozen=True, eq=False)
-class RunResult:
-    """The results of `run`. A *treatment* is one of the consistency levels that the experiment compares.
+class _Figures:
+    table: pd.DataFrame = field(repr=False)
+    """One row per configuration, `seed`, `phase` and `measure`. `phase` counts from 0. `seed` is NA in the
+    rows for all seeds, and `phase` in the rows for a whole run."""
+    runs: pd.DataFrame = field(repr=False)
+    """One row per configuration and `seed`."""
+    phases: pd.DataFrame = field(repr=False)
+    """One row per configuration and `phase`, over all seeds. A phase has a `name`, and lasts from `from_ms`
+    to `to_ms`. An experiment without steps has no rows."""
 
-    The columns are the fields of docs/reference/summary.md, with `_` in place of the dots.
-    """
 
+@dataclass(frozen=True, eq=False)
+class RunResult(_Figures):
+    """The results of `run`. The column `treatment` names a configuration: one of the consistency levels."""
+
+    summary: pd.DataFrame = field(repr=False)
+    """One row per treatment, over all seeds, with the number of `violations`. The index is the treatment."""
     report: Path
     """The HTML report. The other result files are in the same directory."""
     output: str = field(repr=False)
     """The command's standard error and standard output, which include all notes and warnings."""
-    summary: pd.DataFrame = field(repr=False)
-    """One row per treatment, over all seeds. The index is the treatment.
-
-    `stale_low` and `stale_high` bound the 95 % confidence interval of `stale_rate`, and likewise for
-    `failed_rate`. With one seed, the intervals are NaN. `stale_uncertain` counts further reads that may
-    have been stale. `reads_censored` and `writes_censored` count the requests that timed out: a percentile
-    that falls among these requests is only a lower bound.
-    """
-    runs: pd.DataFrame = field(repr=False)
-    """One row per `treatment` and `seed`, with that seed's counts and rates."""
     timeline: pd.DataFrame = field(repr=False)
     """One row per `treatment`, `level` and period of the first seed. A period starts at `at_ms`."""
     details: Mapping[str, Any] = field(repr=False)
     """The parsed summary.json of each treatment, by the treatment's name."""
-    phases: pd.DataFrame = field(repr=False)
-    """One row per `treatment` and phase, over all seeds. A run without steps has no rows.
-
-    A phase has a `name`, lasts from `from_ms` to `to_ms`, and has the columns `stale_*` and `failed_*`.
-    After a fault, `agreement_after_ms` is the longest time until the replicas agreed again. That time is only
-    a lower bound unless `agreement_is_reached`.
-    """
 
     def operations(self, treatment: str, seed: int | None = None) -> pd.DataFrame:
         """Returns one row per operation of a treatment's run with `seed`, by default the first seed.
@@ -111,41 +113,34 @@ class RunResult:
 
 
 @dataclass(frozen=True, eq=False)
-class SweepResult:
-    """The results of `sweep`. A sweep checks no invariants."""
+class SweepResult(_Figures):
+    """The results of `sweep`, which checks no invariants. The column `configuration` has index labels of
+    `configurations`."""
 
+    configurations: pd.DataFrame = field(repr=False)
+    """One row per configuration, over all seeds, with its `name` and its `treatment`.
+
+    `stale_rate` covers only successful reads: read it together with `failed_rate`. `unreliable` is true if
+    most reads or most writes failed, or if most operations were never sent. Each setting with several values
+    has a column with its full name, such as `replication.r`. A column of durations has a timedelta dtype.
+    """
     report: Path
     """The HTML report. The other result files are in the same directory."""
     output: str = field(repr=False)
     """The command's standard error and standard output, which include all notes and warnings."""
-    configurations: pd.DataFrame = field(repr=False)
-    """One row per configuration, with the columns of results.csv (see docs/how-to/sweep.md).
-
-    `low` and `high` bound the 95 % confidence interval of `stale_rate`, which covers only successful reads:
-    read it together with `failed_rate`. `unreliable` is true if most reads or most writes failed, or if most
-    operations were never sent. Each setting with several values has a column with its full name, such as
-    `replication.r`. A column of durations has a timedelta dtype.
-    """
-    runs: pd.DataFrame = field(repr=False)
-    """One row per `configuration` and `seed`. `configuration` is an index label of `configurations`."""
 
 
 @dataclass(frozen=True, eq=False)
-class ClientsResult:
-    """The results of `run_clients`. A *treatment* is one of the functions that it has run."""
+class ClientsResult(_Figures):
+    """The results of `run_clients`. The column `treatment` names a configuration: one of the functions.
+
+    The measures are stale reads, failures and response times. `failed_uncertain` counts the requests that
+    were canceled. The latency of a failed or canceled request is a lower bound. `runs` also has the
+    function's `result`.
+    """
 
     summary: pd.DataFrame
-    """One row per treatment, over all seeds and all consistency levels. The index is the treatment.
-
-    The columns `stale_*`, `failed_*`, `reads_*` and `writes_*` are those of `RunResult.summary`.
-    `reads_mean_ms` is the mean of the seeds' means, with the 95 % confidence interval from
-    `reads_mean_low_ms` to `reads_mean_high_ms`, and likewise for writes. `failed_uncertain` counts the
-    requests that were canceled. The latency of a failed or canceled request is censored.
-    """
-    runs: pd.DataFrame = field(repr=False)
-    """One row per `treatment` and `seed`, with that seed's figures and the `result` of the function."""
-    phases: pd.DataFrame = field(repr=False)
-    """The phases of the `experiment`, as in `RunResult.phases`. The time until agreement is not measured."""
+    """One row per treatment, over all seeds and all consistency levels. The index is the treatment."""
 
 
 class ExperimentError(Error):
@@ -238,38 +233,27 @@ def run_clients(
             plan, experiment=os.fspath(experiment or "quiet"), overrides=to_assignments(settings or {})
         )
     binary = find_binary()
-    totals, runs, phases = [], [], {}
+    tables, returned = {}, []
     reported_at = time.monotonic()
     for treatment, function in treatments.items():
-        results, samples = [], []
+        samples = []
         for seed in plan.seeds:
             seed_run = _simulate_in_thread(SeedRun(function, plan, seed), binary)
-            results.append(seed_run.result)
-            samples.append(seed_run.samples)
+            returned.append(seed_run.result)
+            samples.append({**seed_run.samples, "seed": seed})
             if time.monotonic() - reported_at >= _PROGRESS_SECONDS:
                 reported_at = time.monotonic()
-                print(f"{treatment}: {len(results)} of {len(plan.seeds)} seeds", file=sys.stderr)
+                print(f"{treatment}: {len(samples)} of {len(plan.seeds)} seeds", file=sys.stderr)
         with Simulator(binary) as simulator:
-            figures = simulator.call(summarize=samples)
-        if uncertain := figures["total"]["stale"]["uncertain"]:
+            tables[treatment] = results = simulator.call(summarize=samples)
+        if uncertain := results["all_seeds"]["whole_run"]["stale"]["uncertain"]:
             note = f"{treatment}: {uncertain} reads cannot be judged, so `stale_rate` is only a lower bound"
             print(note, file=sys.stderr)
-        phases[treatment] = figures["total"].pop("phases")
-        for phase in phases[treatment]:
-            if phase["has_fault"] and not phase["failed"]["n"]:
+        for phase, figures in zip(results["phases"], results["all_seeds"]["phases"], strict=True):
+            if phase["has_fault"] and not figures["failed"]["n"]:
                 print(f'{treatment}: no request was sent during "{phase["name"]}"', file=sys.stderr)
-        totals.append({"treatment": treatment, "seeds": len(samples), **figures["total"]})
-        rows = [
-            {"treatment": treatment, "seed": seed, **row}
-            for seed, row in zip(plan.seeds, figures["runs"], strict=True)
-        ]
-        runs.append(_to_frame(rows).assign(result=pd.Series(results)))
-    summary = _to_frame(totals).set_index("treatment")
-    bounds = summary.filter(regex="_low|_high").columns
-    if len(plan.seeds) == 1:
-        summary[bounds] = float("nan")
-    by_seed = pd.concat(runs, ignore_index=True).drop(columns=[*bounds, "phases"])
-    return ClientsResult(summary, by_seed, _phases_frame(phases))
+    table, runs, phases, summary = _to_frames("treatment", tables)
+    return ClientsResult(table, runs.assign(result=pd.Series(returned)), phases, summary)
 
 
 def _simulate_in_thread(seed_run: SeedRun, binary: str) -> SeedRun:
@@ -314,7 +298,7 @@ def sweep(
 
     Example:
         result = sweep("quiet", {"duration": "5s"}, over={"n": range(1, 4), "links.drop": [0, 0.01]})
-        result.configurations[["n", "links.drop", "consistency", "stale_rate", "low", "high"]]
+        result.configurations[["replication.n", "links.drop", "consistency", "stale_rate"]]
     """
     swept = {f"sweep.{path}": values for path, values in (over or {}).items()}
     arguments = [os.fspath(experiment), *to_arguments({**(settings or {}), **swept}), *flags]
@@ -424,72 +408,71 @@ def _to_error(exit_code: int, stderr: str, stdout: str) -> ExperimentError:
 def _read_run(report: Path, output: str) -> RunResult:
     document = json.loads(report.with_name("summary.json").read_bytes())
     details = {summary["treatment"]: summary for summary in document.get("treatments", [document])}
-    totals, runs, periods, phases = [], [], [], {}
-    for treatment, summary in details.items():
-        pooled = dict(summary.get("repetitions") or _as_repetitions(summary))
-        seeds = pooled.pop("runs")
-        phases[treatment] = pooled.pop("phases")
-        counts = {"seeds": len(seeds), "violations": len(summary["violations"])}
-        totals.append({"treatment": treatment, **counts, **pooled})
-        runs += [{"treatment": treatment, **seed} for seed in seeds]
-        for level in summary["levels"]:
-            periods += [{"treatment": treatment, "level": level["level"], **it} for it in level["timeline"]]
-    summary = _to_frame(totals).set_index("treatment")
-    by_seed = _to_frame(runs).drop(columns="phases")
-    return RunResult(report, output, summary, by_seed, _to_frame(periods), details, _phases_frame(phases))
-
-
-def _phases_frame(by_treatment: Mapping[str, list[dict[str, Any]]]) -> pd.DataFrame:
-    unmeasured = {"is_reached": None, "after_ms": None}
-    rows = [
-        {"treatment": treatment, **phase, "agreement": phase["agreement"] or unmeasured}
-        for treatment, phases in by_treatment.items()
-        for phase in phases
+    table, runs, phases, summary = _to_frames(
+        "treatment", {name: it["results"] for name, it in details.items()}
+    )
+    summary["violations"] = [len(it["violations"]) for it in details.values()]
+    periods = [
+        {"treatment": treatment, "level": level["level"], **period}
+        for treatment, it in details.items()
+        for level in it["levels"]
+        for period in level["timeline"]
     ]
-    return _to_frame(rows)
-
-
-def _as_repetitions(summary: dict[str, Any]) -> dict[str, Any]:
-    """Gives the figures of a single seed the shape of `repetitions`, which only several seeds have."""
-
-    def percentiles(kind: str) -> dict[str, Any]:
-        return {name: summary["latency"][kind][name] for name in ("n", "censored", "p50_ms", "p99_ms")}
-
-    failed, n = summary["rejected"] + summary["unknown"], summary["operations"]
-    shared = {
-        "stale": {name: summary["stale"][name] for name in ("rate", "count", "uncertain", "n")},
-        "failed": {"rate": failed / n if n else None, "count": failed, "uncertain": 0, "n": n},
-        "reads": percentiles("reads"),
-        "writes": percentiles("writes"),
-        **{name: summary[name] for name in ("local_reads", "stalest_ms", "phases", "lost_to_skew")},
-    }
-    seed = {name: summary[name] for name in ("seed", "traffic", "unsent")}
-    # The interval of one seed ignores the variation between seeds, so the command's table omits it too.
-    rates = {name: {**shared[name], "low": None, "high": None} for name in ("stale", "failed")}
-    return {**shared, **rates, "runs": [seed | shared]}
+    return RunResult(table, runs, phases, summary, report, output, _to_frame(periods), details)
 
 
 def _read_sweep(report: Path, output: str) -> SweepResult:
-    configurations = pd.read_csv(
-        report.with_name("results.csv"),
-        dtype={"consistency": "str", "write_consistency": "str", "precision_reached": "boolean"},
-    ).rename_axis("configuration")
-    for name, column in configurations.items():
-        is_fraction = re.fullmatch(r"low|high|.*(drop|_rate|_ms|_per_request)", str(name))
-        if is_fraction and pd.api.types.is_numeric_dtype(column):
-            # These columns would be integers whenever all their values happen to be whole.
-            configurations[name] = column.astype(float)
-        elif column.astype(str).str.fullmatch(r"[\d.]+(ns|us|ms|s|m|h)", na=False).all():
-            configurations[name] = pd.to_timedelta(column)
-    lines = map(json.loads, report.with_name("results.jsonl").read_bytes().splitlines())
-    runs = [{"configuration": index, **seed} for index, line in enumerate(lines) for seed in line["runs"]]
-    return SweepResult(report, output, configurations, _to_frame(runs))
+    lines = list(map(json.loads, report.with_name("results.jsonl").read_bytes().splitlines()))
+    table, runs, phases, totals = _to_frames("configuration", dict(enumerate(it["results"] for it in lines)))
+    swept = pd.DataFrame([line["swept"] for line in lines], index=totals.index)
+    for name, column in swept.items():
+        if column.str.fullmatch(r"[\d.]+(ns|us|ms|s|m|h)").all():
+            swept[name] = pd.to_timedelta(column)
+        elif column.str.fullmatch(r"[\d.]+(e-?\d+)?").all():
+            swept[name] = pd.to_numeric(column)
+    labels = pd.DataFrame(lines, columns=["name", "treatment", "unreliable", "precision_reached"])
+    configurations = swept.join([labels.astype({"precision_reached": "boolean"}), totals])
+    return SweepResult(table, runs, phases, configurations.rename_axis("configuration"), report, output)
+
+
+def _to_frames(
+    label: str, tables: Mapping[Any, Any]
+) -> tuple[pd.DataFrame, pd.DataFrame, pd.DataFrame, pd.DataFrame]:
+    """Returns the frames of `_Figures` and the totals, from the table of results of each configuration."""
+    rows, runs, phases, totals = [], [], [], []
+    for name, results in tables.items():
+        pooled = results["all_seeds"]
+        totals.append({label: name, "seeds": len(results["seeds"]), **_to_columns(pooled["whole_run"])})
+        runs += [{label: name, "seed": it["seed"], **_to_columns(it["whole_run"])} for it in results["seeds"]]
+        for index, (phase, figures) in enumerate(zip(results["phases"], pooled["phases"], strict=True)):
+            phases.append({label: name, "phase": index, **phase, **_to_columns(figures)})
+        indexes = [None, *range(len(results["phases"]))]
+        for run in pooled, *results["seeds"]:
+            for phase, figures in zip(indexes, [run["whole_run"], *run["phases"]], strict=True):
+                place = {label: name, "seed": run.get("seed"), "phase": phase}
+                rows += [{**place, "measure": measure, **_FLAGS, **it} for measure, it in figures.items()]
+    table = _to_frame(rows).astype({"seed": "UInt64", "phase": "Int64", "count": "Int64"})
+    by_seed = _to_frame(runs)
+    by_seed = by_seed.drop(columns=by_seed.filter(regex="_(low|high)$").columns)
+    return table, by_seed, _to_frame(phases), _to_frame(totals).set_index(label)
+
+
+def _to_columns(figures: Mapping[str, Any]) -> dict[str, Any]:
+    columns: dict[str, Any] = {}
+    for measure, figure in figures.items():
+        if "count" in figure and not measure.endswith("_per_request"):
+            value, names = f"{measure}_rate", ["low", "high", "count", "uncertain", "n"]
+        else:
+            value, names = measure, ["low", "high", "n", "is_lower_bound"]
+        columns |= {value: figure["value"], **{f"{measure}_{it}": (_FLAGS | figure)[it] for it in names}}
+    return columns
 
 
 def _to_frame(rows: list[dict[str, Any]]) -> pd.DataFrame:
     frame = pd.json_normalize(rows, sep="_")
     # Without this conversion, a figure that was never measured would be a column of None objects.
-    return frame.astype({name: float for name, column in frame.items() if column.isna().all()})
+    # The copy joins the frame's many blocks, about which pandas would warn when a column is added.
+    return frame.astype({name: float for name, column in frame.items() if column.isna().all()}).copy()
 
 
 def _check_reads(history: Path) -> pd.DataFrame:

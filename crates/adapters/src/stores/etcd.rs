@@ -125,7 +125,7 @@ pub(super) async fn start(
     let cluster = cluster.join(",");
     for (name, advertised, peer, own) in endpoints {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
-        let proxy = TcpRelay::proxy(table, &name, peers.clone()).await.map_err(setup_error)?;
+        let proxy = TcpRelay::proxy(table, &name, peers.clone()).map_err(setup_error)?;
         let command = format!(
             "env HTTP_PROXY=socks5://{} {PROGRAM} --name {name} --data-dir . --initial-cluster {cluster} \
              --initial-advertise-peer-urls http://{advertised} --listen-peer-urls http://{peer} \
@@ -271,11 +271,12 @@ impl StoreClient for EtcdClient {
         &'a self,
         operation: &'a mut Operation,
         value: Option<Vec<u8>>,
-        _basis: Option<(u64, OpaqueContext)>,
+        basis: Option<(u64, OpaqueContext)>,
         timeout: Duration,
         _: Option<&'a mut SessionHandle>,
     ) -> OperationFuture<'a> {
         Box::pin(async move {
+            operation.basis = basis.map(|(id, _)| id);
             let key = self.key(&operation.key);
             match value {
                 Some(value) => {

@@ -193,7 +193,7 @@ async fn reserve_nodes(servers: &mut ServerProcesses, plan: &StorePlan) -> io::R
         let address = servers.reserve_port()?;
         let mut relays = BTreeMap::new();
         for caller in plan.names.iter().filter(|caller| *caller != name) {
-            let relay = servers.add_relay(TcpRelay::start(&plan.table, caller, name, address).await?);
+            let relay = servers.add_relay(TcpRelay::start(&plan.table, caller, name, address)?);
             peers.entry(caller).or_default().insert(name.clone(), relay.port());
             relays.insert(parent.join(caller), relay);
         }

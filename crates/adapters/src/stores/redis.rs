@@ -149,7 +149,7 @@ pub(super) async fn start(
         let mut command = vec![program.to_owned(), "--port".to_owned(), address.port().to_string()];
         command.extend(SETTINGS.map(str::to_owned));
         if let Some((primary, at)) = primary {
-            let relay = TcpRelay::start(table, name, primary, at).await.map_err(setup_error)?;
+            let relay = TcpRelay::start(table, name, primary, at).map_err(setup_error)?;
             let port = servers.add_relay(relay).port().to_string();
             command.extend(["--replicaof".to_owned(), "127.0.0.1".to_owned(), port]);
         }
@@ -273,11 +273,12 @@ impl StoreClient for RedisClient {
         &'a self,
         operation: &'a mut Operation,
         value: Option<Vec<u8>>,
-        _basis: Option<(u64, OpaqueContext)>,
+        basis: Option<(u64, OpaqueContext)>,
         timeout: Duration,
         _: Option<&'a mut SessionHandle>,
     ) -> OperationFuture<'a> {
         Box::pin(async move {
+            operation.basis = basis.map(|(id, _)| id);
             self.primary.name.clone_into(&mut operation.node);
             let mut write = pipe();
             match value {

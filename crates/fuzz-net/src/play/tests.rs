@@ -232,3 +232,37 @@ async fn play_future_is_send() {
     let mut supervisor = RecordingSupervisor(Instant::now(), Vec::new());
     assert_send(&play(&scenario, &table, &mut supervisor, |_| {}));
 }
+
+#[tokio::test(start_paused = true)]
+async fn nodes_and_links_return_after_their_delays_unless_a_later_fault_intervenes() {
+    let scenario = Scenario::parse(
+        "name = 'test'\nduration = '40s'\n\
+         simulation = { startup_time = '3s', reconnect_after_restart = '5s', reconnect_after_heal = '4s' }\n\
+         step = [{ at = '1s', crash = 'a' }, { at = '3s', restart = 'a' },\
+                 { at = '5s', crash = 'a' }, { at = '10s', restart = 'a' },\
+                 { at = '20s', partition = [['a'], ['b']] }, { at = '22s', heal = true },\
+                 { at = '30s', partition = [['a'], ['b']] }, { at = '32s', heal = true },\
+                 { at = '34s', block = { from = 'a', to = 'b' } }, { at = '39s', heal = true }]",
+    )
+    .unwrap();
+    let table = FaultTable::new(1);
+    let [(a, flags), (b, _)] = ["a", "b"].map(|node| table.attach(node));
+    let start = Instant::now();
+    let observe = async {
+        let mut states = String::new();
+        for second in 0..45 {
+            sleep_until(start + Duration::from_millis(1000 * second + 500)).await;
+            states.push(match (flags.is_unplugged(), table.check_delivery((a, Some(b)), 1)) {
+                (true, _) => 'u',
+                (false, false) => 'b',
+                (false, true) => '.',
+            });
+        }
+        states
+    };
+    // The supervisor needs a second for each restart, during which the node is plugged in.
+    let mut supervisor = RecordingSupervisor(start, Vec::new());
+    let (played, states) = tokio::join!(play(&scenario, &table, &mut supervisor, |_| {}), observe);
+    played.unwrap();
+    assert_eq!(states, ".uubuuuuuubuubb.....bbbbbb....bbbbbbbbbbbbb..");
+}

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const VERSION: u8 = 5;
+const CONNECTION_REFUSED: u8 = 5;
 /// The request bytes for connecting to an IPv4 address: the command, a reserved byte and the address type.
 const CONNECT_IPV4: [u8; 3] = [1, 0, 1];
 
@@ -30,10 +31,11 @@ pub(super) async fn read_destination(
     Ok(SocketAddr::from((ip, port)))
 }
 
-/// Sends the reply that reports a successful connection.
-pub(super) async fn reply_connected(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+/// Sends the reply that reports a successful or a refused connection.
+pub(super) async fn reply(stream: &mut (impl AsyncWrite + Unpin), is_connected: bool) -> io::Result<()> {
+    let status = if is_connected { 0 } else { CONNECTION_REFUSED };
     // The bound address is left as zeros, because no client needs it.
-    stream.write_all(&[VERSION, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await
+    stream.write_all(&[VERSION, status, 0, 1, 0, 0, 0, 0, 0, 0]).await
 }
 
 async fn read<const N: usize>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<[u8; N]> {

@@ -25,7 +25,7 @@ impl ImportedHistory {
             writers: self.model != DataModel::Counter && self.repeats_values(),
             levels: true,
             read_values: !self.has_known_writers,
-            clocks: self.has_unapplied_skew,
+            clocks: !self.is_timed && self.clock_bound_ns > 0,
             operations: self.skipped,
         };
         if self.model != DataModel::Register {
@@ -35,7 +35,7 @@ impl ImportedHistory {
     }
 }
 
-/// Checks an imported history. `history` must be built from its [`history`](ImportedHistory::history), and
+/// Checks an imported history. `history` must be its [`compact_history`](ImportedHistory::compact_history), and
 /// `settings` must come from its [`settings`](ImportedHistory::settings).
 #[must_use]
 pub fn check_imported(

@@ -39,6 +39,7 @@ impl<'a> ReadTable<'a> {
                 operations.iter().collect(),
                 settings.model,
                 history.delete_retention_ns,
+                history.clock_bound_ns,
             );
             let checker = StalenessChecker::new(&order);
             let entry_indexes = checker.reads.iter().map(|&index| history.entry_indexes(key)[index]);

@@ -15,7 +15,7 @@ use super::metric::CheckMetric;
 use super::reads::ReadAccumulator;
 use super::register::{NoAppends, RegisterAccumulator, register_calls};
 use super::sessions::{SessionPositions, SessionViolation, ViolationCandidate, find_session_violations};
-use super::{CheckReport, CheckSettings, DataModel, UndecidedReason, collection};
+use super::{CheckReport, CheckSettings, DataModel, OverwrittenWrites, UndecidedReason, collection};
 use crate::compact::CompactHistory;
 use crate::history::{ConsistencyLevel, Operation, OperationKind};
 use crate::invariants::{InvariantViolation, false_concurrency_on, false_dominance_on};
@@ -98,6 +98,7 @@ impl<'a> CheckRun<'a> {
             operations.iter().collect(),
             self.settings.model,
             self.history.delete_retention_ns,
+            self.history.clock_bound_ns,
         );
         let checker = StalenessChecker::new(&order);
         let final_reads = FinalReads::select(&order, &checker, self.imported);
@@ -508,6 +509,9 @@ impl<'a> CheckRun<'a> {
         let counts_lost_writes =
             settings.wants(CheckMetric::LostUpdate) && settings.model != DataModel::Counter;
         self.report.lost = counts_lost_writes.then(|| Proportion::new(self.lost.0, self.lost.1));
+        let has_overwrites =
+            counts_lost_writes && self.imported.is_none() && self.history.model() == DataModel::Register;
+        self.report.overwritten = has_overwrites.then(|| OverwrittenWrites::of(self.history));
         self.report.registers = self.registers.report(settings);
         if matches!(settings.model, DataModel::Set | DataModel::List) {
             self.report.elements = Some(self.elements);

@@ -490,3 +490,34 @@ fn read_table_has_one_row_per_read() {
     let stale = table.lines().filter(|line| line.contains(",true,")).count();
     assert_eq!(stale, 1, "{table}");
 }
+
+#[test]
+fn read_that_only_some_skews_within_the_bound_make_stale_is_uncertain() {
+    const MS: u64 = 1_000_000;
+    let stale = |second_put_ms: u64, get_ms: u64| {
+        let text = format!(
+            "key,client,operation,value,start_ns,end_ns\nk,a,put,1,{},{}\nk,b,put,2,{},{}\nk,c,get,1,{},{}\n",
+            10 * MS,
+            11 * MS,
+            second_put_ms * MS,
+            (second_put_ms + 1) * MS,
+            get_ms * MS,
+            (get_ms + 1) * MS,
+        );
+        let log = read(text.as_bytes()).unwrap();
+        let mut native = log.compact_history();
+        native.widen(2 * MS);
+        let log = log.widened(2 * MS);
+        let settings = log.settings(&CheckSettings::new(log.model));
+        let [native, imported] =
+            [check(&native, &settings), check_imported(&log, &log.compact_history(), &settings)].map(
+                |report| (report.levels[0].stale.unwrap().count, report.levels[0].stale.unwrap().uncertain),
+            );
+        assert_eq!(native, imported);
+        native
+    };
+    // The second put ends at 101 ms.
+    assert_eq!([98, 100, 104, 106].map(|get_ms| stale(100, get_ms)), [(0, 0), (0, 1), (0, 1), (1, 0)]);
+    // The skew may also reverse the two puts.
+    assert_eq!(stale(12, 100), (0, 1));
+}

@@ -7,8 +7,8 @@ use super::anomaly::AnomalyReport;
 use super::metric::CheckMetric;
 use super::reads::LevelReport;
 use super::register::AtomicityDistances;
-use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation};
-use crate::metrics::{KStaleness, ReadAges, VisibilityCurve};
+use super::{CheckReport, CheckVerdict, DataModel, ElementCounts, MissingInformation, OverwrittenWrites};
+use crate::metrics::{KStaleness, LossCause, ReadAges, VisibilityCurve};
 use crate::statistics::Rate;
 use crate::text::{
     UNCERTAIN_NOTE, count_range, counted, decimal, interval, milliseconds, percent, threshold_interval,
@@ -27,6 +27,16 @@ pub fn render(report: &CheckReport) -> String {
     let mut out = String::new();
     render_anomalies(&mut out, &report.anomalies);
     render_verdict(&mut out, report);
+    if let Some(OverwrittenWrites { share, .. }) = report.overwritten.as_ref().filter(|it| it.share.count > 0)
+    {
+        let count = count_range(*share);
+        writeln!(
+            out,
+            "note: last-writer-wins lost {count} of {} acknowledged writes, which the model permits",
+            share.n
+        )
+        .ok();
+    }
     out.push('\n');
     let model = match report.model {
         DataModel::Siblings => "siblings",
@@ -187,6 +197,23 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
         let text =
             if lost.n == 0 { "no data".to_owned() } else { format!("{lost} ({} of {})", lost.count, lost.n) };
         write_line(out, "writes lost", &text);
+    }
+    if let Some(OverwrittenWrites { share, causes }) = &report.overwritten {
+        write_line(
+            out,
+            "writes overwritten unseen",
+            &format!("{share} ({} of {})", count_range(*share), share.n),
+        );
+        for (cause, count) in causes {
+            let label = match cause {
+                LossCause::Disk => "  after the loss of a disk",
+                LossCause::ClockSkew => "  because of clock skew",
+                LossCause::ConcurrentWrite => "  by a concurrent write",
+                LossCause::StaleRead => "  after a stale read",
+                LossCause::Unknown => "  for an unknown cause",
+            };
+            write_line(out, label, &count.to_string());
+        }
     }
     if !report.causality_checked {
         write_line(out, "causality", "not checked: the history has more than 4096 sessions");

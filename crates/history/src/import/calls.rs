@@ -79,7 +79,7 @@ pub(super) fn import_calls(
         is_timed,
         has_invocations,
         has_known_writers,
-        has_unapplied_skew: false,
+        clock_bound_ns: 0,
         initial_writes: 0,
         interpretation,
     })

@@ -55,7 +55,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<ImportedHistory, ImportError> {
         is_timed: true,
         has_invocations: true,
         has_known_writers: true,
-        has_unapplied_skew: false,
+        clock_bound_ns: 0,
         initial_writes: 0,
         final_reads: [].into(),
         interpretation: FileInterpretation {

@@ -242,7 +242,7 @@ impl EtcdImporter {
             is_timed: true,
             has_invocations: true,
             has_known_writers: true,
-            has_unapplied_skew: false,
+            clock_bound_ns: 0,
             initial_writes: 0,
             final_reads: [].into(),
             interpretation: FileInterpretation {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::millis;
 use crate::compact::{CompactHistory, CompactOperation, NEVER};
-use crate::statistics::{is_among_timeouts, nearest_rank, rank_spread, supports_quantile};
+use crate::statistics::{rank_spread, supports_quantile};
 
 /// The largest latency recorded, in nanoseconds (one hour). Larger latencies are clamped.
 const LATENCY_MAX_NS: u64 = 3_600_000_000_000;
@@ -173,72 +173,6 @@ impl CumulativeCounts {
     }
 }
 
-/// The latencies of individual operations, in milliseconds.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct LatencySamples {
-    /// The times from the scheduled send time to completion.
-    pub response_ms: Vec<f64>,
-    /// The times from the actual send time to completion.
-    pub service_ms: Vec<f64>,
-    /// The number of operations that timed out, whose latencies are lower bounds.
-    pub timeouts: u64,
-}
-
-/// The main figures of a [`LatencyDistribution`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct LatencyPercentiles {
-    /// The number of requests, excluding rejected ones.
-    pub n: u64,
-    /// The number of requests that timed out.
-    pub censored: u64,
-    /// The median in milliseconds; `None` with too few requests.
-    pub p50_ms: Option<f64>,
-    /// The 99th percentile in milliseconds; `None` with too few requests.
-    pub p99_ms: Option<f64>,
-}
-
-impl From<&LatencyDistribution> for LatencyPercentiles {
-    fn from(&LatencyDistribution { n, censored, p50_ms, p99_ms, .. }: &LatencyDistribution) -> Self {
-        Self { n, censored, p50_ms, p99_ms }
-    }
-}
-
-impl From<LatencySamples> for LatencyPercentiles {
-    fn from(LatencySamples { mut response_ms, timeouts, .. }: LatencySamples) -> Self {
-        response_ms.sort_unstable_by(f64::total_cmp);
-        let [p50_ms, p99_ms] = [500, 990].map(|rank| nearest_rank(&response_ms, rank).copied());
-        Self { n: response_ms.len() as u64, censored: timeouts, p50_ms, p99_ms }
-    }
-}
-
-impl LatencyPercentiles {
-    /// Returns the median in milliseconds, and whether it is only a lower bound.
-    #[must_use]
-    pub fn p50(&self) -> Option<(f64, bool)> {
-        Some((self.p50_ms?, is_among_timeouts(0.5, self.censored, self.n)))
-    }
-
-    /// Returns the 99th percentile in milliseconds, and whether it is only a lower bound.
-    #[must_use]
-    pub fn p99(&self) -> Option<(f64, bool)> {
-        Some((self.p99_ms?, is_among_timeouts(0.01, self.censored, self.n)))
-    }
-}
-
-/// Returns the read latencies and the write latencies, in milliseconds, of the operations sent at or after
-/// `from_ns`, in nanoseconds. Rejected operations are excluded.
-pub fn latencies(history: &CompactHistory, from_ns: u64) -> [LatencySamples; 2] {
-    let timeout_ns = history.timeout_ns();
-    let mut times = [LatencySamples::default(), LatencySamples::default()];
-    for (entry_index, entry) in (0..).zip(history.entries()).filter(|(_, entry)| entry.sent_ns >= from_ns) {
-        let samples = &mut times[usize::from(entry.is_write())];
-        samples.response_ms.extend(response_time_ns(history, entry_index, timeout_ns).map(millis));
-        samples.service_ms.extend(service_time_ns(history, entry_index, timeout_ns).map(millis));
-        samples.timeouts += u64::from(has_timed_out(entry, timeout_ns));
-    }
-    times
-}
-
 /// Returns the nanoseconds from an operation's scheduled send time to its end, or `None` if it was rejected.
 pub(super) fn response_time_ns(history: &CompactHistory, entry_index: u32, timeout_ns: u64) -> Option<u64> {
     latency_since(history.intended_ns(entry_index), &history.entries()[entry_index as usize], timeout_ns)
@@ -252,7 +186,7 @@ pub(super) fn service_time_ns(history: &CompactHistory, entry_index: u32, timeou
 
 /// Returns true if the client gave up waiting. An error that arrives sooner, such as a lost connection, leaves
 /// the outcome unknown too, but has an exact latency.
-fn has_timed_out(entry: &CompactOperation, timeout_ns: u64) -> bool {
+pub(super) fn has_timed_out(entry: &CompactOperation, timeout_ns: u64) -> bool {
     // A timer may start just before the recorded send time, so a timeout can appear slightly shorter.
     entry.is_unknown() && entry.done_ns.saturating_sub(entry.sent_ns) >= timeout_ns - timeout_ns / 1000
 }

@@ -74,6 +74,8 @@ pub struct WriteOrder<'a> {
     /// By the index of a read, the writes that count as visible although the read may have missed them.
     uncertain: BTreeMap<usize, WriteSet>,
     evidence: VisibilityEvidence,
+    /// The time by which the operations have been [widened](CompactHistory::widen) at both ends.
+    pub(super) clock_bound_ns: u64,
 }
 
 impl<'a> WriteOrder<'a> {
@@ -83,8 +85,10 @@ impl<'a> WriteOrder<'a> {
         operations: Vec<&'a Operation>,
         model: DataModel,
         delete_retention_ns: u64,
+        clock_bound_ns: u64,
     ) -> Self {
-        let mut order = Self::new(operations, VisibilityEvidence::for_model(model));
+        let mut order =
+            Self { clock_bound_ns, ..Self::new(operations, VisibilityEvidence::for_model(model)) };
         match model {
             DataModel::Siblings => order.reveal_purged_deletes(delete_retention_ns),
             DataModel::Register => order.refine_register_visibility(),
@@ -139,6 +143,7 @@ impl<'a> WriteOrder<'a> {
             operations,
             writes,
             evidence,
+            clock_bound_ns: 0,
         };
         order.completed_by_ns = order.completion_times();
         match evidence {
@@ -170,6 +175,13 @@ impl<'a> WriteOrder<'a> {
     /// Converts a write index to an index into [`operations`](Self::operations).
     pub(crate) fn operation_index(&self, write_index: WriteIndex) -> usize {
         self.writes[write_index as usize]
+    }
+
+    /// Returns the index of the answered operation whose causal context `write` has supplied.
+    pub(crate) fn basis_of(&self, write: &Operation) -> Option<usize> {
+        let basis = *self.by_id.get(&write.basis.filter(|_| write.is_write())?)?;
+        // Only an answered operation has a context.
+        self.operations[basis].is_answered().then_some(basis)
     }
 
     /// Finds the write that created a version, by its value or, for a tombstone, by its dot. Returns `None`
@@ -341,10 +353,7 @@ impl<'a> WriteOrder<'a> {
     /// context it supplied; for a get, the writes that it returned.
     fn dependencies(&self, index: usize) -> impl Iterator<Item = usize> {
         let operation = self.operations[index];
-        let basis =
-            operation.basis.filter(|_| operation.is_write()).and_then(|id| self.by_id.get(&id).copied());
-        // Only an answered operation has a context.
-        let basis = basis.filter(|&dependency| self.operations[dependency].is_answered());
+        let basis = self.basis_of(operation);
         let returned = operation.returned.iter().filter(|_| operation.is_answered_read());
         let writers = returned.flat_map(move |version| self.possible_writers_of(operation, version));
         basis.into_iter().chain(writers.map(|write_index| self.writes[write_index as usize]))
@@ -372,14 +381,19 @@ impl<'a> WriteOrder<'a> {
 impl CompactHistory {
     /// Returns the order by which the staleness of reads is measured, for the `operations` of one key.
     pub fn write_order<'a>(&self, operations: &'a [Operation]) -> WriteOrder<'a> {
-        WriteOrder::with_all_evidence(operations.iter().collect(), self.model(), self.delete_retention_ns)
+        WriteOrder::with_all_evidence(
+            operations.iter().collect(),
+            self.model(),
+            self.delete_retention_ns,
+            self.clock_bound_ns,
+        )
     }
 }
 
 impl HistoryHeader {
     /// Returns the order by which the staleness of reads is measured, for the `operations` of one key.
     pub fn write_order<'a>(&self, operations: Vec<&'a Operation>) -> WriteOrder<'a> {
-        WriteOrder::with_all_evidence(operations, self.model, self.delete_retention_ns)
+        WriteOrder::with_all_evidence(operations, self.model, self.delete_retention_ns, 0)
     }
 }
 

@@ -84,10 +84,18 @@ impl<'a> StalenessChecker<'a> {
 
     /// Returns the acknowledged writes that the read with the operation index `read` may or may not have missed.
     pub(crate) fn possibly_missed_by(&self, read: usize) -> impl Iterator<Item = WriteIndex> {
-        let sent = self.order.operations()[read].sent;
-        self.order
+        let order = self.order;
+        let sent = order.operations()[read].sent;
+        // Widening has moved the write's end and the read's start towards each other by two bounds, and their clocks may differ
+        // by one more.
+        let latest_ns = sent.saturating_add(order.clock_bound_ns.saturating_mul(3));
+        let [first, end] = [sent, latest_ns]
+            .map(|time_ns| self.acknowledged.partition_point(|&(end_ns, _)| end_ns < time_ns));
+        let within_skew = self.acknowledged[first..end].iter().map(|&(_, write)| write);
+        order
             .uncertain_for(read)
-            .filter(move |&write| self.order.write(write).answered_at().is_some_and(|time_ns| time_ns < sent))
+            .filter(move |&write| order.write(write).answered_at().is_some_and(|time_ns| time_ns < latest_ns))
+            .chain(within_skew.filter(move |&write| !order.visible_to(read).contains(write)))
     }
 
     /// Returns the end time and the index of the last write acknowledged before `time_ns`.

@@ -462,7 +462,7 @@ fn timeline_has_equal_buckets_that_cover_all_operations() {
     builder.get(10, (5 * ms, 7 * ms), &[1]);
     builder.get(11, (99 * ms, 103 * ms), &[]);
     builder.get(12, (200 * ms, 203 * ms), &[1]).level = ConsistencyLevel::All;
-    let settings = MetricsSettings { bucket_ns: Some(100 * ms), ..MetricsSettings::default() };
+    let settings = MetricsSettings { bucket_ns: Some(100 * ms) };
     let metrics = measure(&CompactHistory::from_history(&builder.history()), &settings);
     let buckets: Vec<Vec<_>> = metrics
         .levels

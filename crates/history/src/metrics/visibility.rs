@@ -105,7 +105,7 @@ impl PackedRead {
 impl VisibilitySamples {
     /// Records a read of a history that ends at `end_ns`, if the read followed a write and overlapped none. The
     /// reads that follow one write must be recorded consecutively.
-    pub(crate) fn add(&mut self, read: &ReadVerdict, end_ns: u64) {
+    pub fn add(&mut self, read: &ReadVerdict, end_ns: u64) {
         let (Some(t_ns), false) = (read.since_write_ns, read.contended) else { return };
         let write_ns = read.sent_ns.saturating_sub(t_ns);
         self.writes += u64::from(self.last_write_ns.replace(write_ns) != Some(write_ns));

@@ -396,7 +396,8 @@ impl Coordinator {
     fn check_time(&self, put: &ValidatedPut) -> Result<(), ErrorResponse> {
         let bucket = &put.location.bucket;
         let cluster_time = &self.context.cluster_time;
-        if !bucket.kind.has_siblings() && (!cluster_time.is_ready() || cluster_time.detect_jump()) {
+        let needs_cluster_time = !bucket.kind.has_siblings() && !self.config.wall_clock_timestamps;
+        if needs_cluster_time && (!cluster_time.is_ready() || cluster_time.detect_jump()) {
             return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN)
                 .with_hint("retry in a few seconds, or connect to another node"));
         }

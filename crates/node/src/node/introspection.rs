@@ -151,6 +151,19 @@ impl Node {
         Ok(live_dots(&state))
     }
 
+    /// Returns the key and the dot of every version in the node's records and hints, including tombstones. The call reads
+    /// all data of the node.
+    ///
+    /// # Errors
+    /// Returns [`ReadError`] if the records cannot be read.
+    pub fn stored_dots(&self) -> Result<BTreeSet<(String, WireDot)>, ReadError> {
+        let dots = self.service.dump_all()?.into_iter().flat_map(|entry| {
+            let key = String::from_utf8_lossy(&entry.key).into_owned();
+            entry.versions.into_iter().map(move |(dot, _)| (key.clone(), dot))
+        });
+        Ok(dots.collect())
+    }
+
     /// Returns the result of [`versions`](Self::versions) for all keys of the default bucket in `partition`
     /// that have versions on this node.
     ///

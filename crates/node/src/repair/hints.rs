@@ -50,12 +50,16 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
     let mut deliveries = BTreeMap::<u64, Arc<Mutex<Option<EpochTag>>>>::new();
     let context = &repair.context;
     let peers = &repair.peers;
+    let period = repair.config.repair.hint_period;
+    // The timers of nodes that start together have different phases.
+    let mut first_pause = period.map(|period| context.with_rng(|rng| period.mul_f64(rng.random())));
     loop {
-        let pause = context.with_rng(|rng| RETRY.mul_f64(rng.random_range(0.5..1.5)));
+        let retry = || context.with_rng(|rng| RETRY.mul_f64(rng.random_range(0.5..1.5)));
+        let pause = first_pause.take().or(period).unwrap_or_else(retry);
         tokio::select! {
             biased;
             () = context.stop.cancelled() => return,
-            () = peers.peer_returned.notified() => {}
+            () = peers.peer_returned.notified(), if period.is_none() => {}
             () = sleep(pause) => {}
         }
         let Some(()) = context.run_until_cancelled(peers.poll_full_peers()).await else { return };

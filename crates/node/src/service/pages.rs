@@ -33,6 +33,18 @@ impl NodeService {
         after_salvage(|| self.context.prefetcher.run(|| self.dump_page(cursor.clone()))).await
     }
 
+    /// Reads a whole dump in one step.
+    pub(crate) fn dump_all(&self) -> Result<Vec<DumpEntry>, ReadError> {
+        let mut entries = Vec::new();
+        let mut cursor = None;
+        loop {
+            let page = self.dump_page(cursor)?;
+            entries.extend(page.entries);
+            let Some(next) = page.next else { return Ok(entries) };
+            cursor = Some(codec::decode(&next).expect("this node has encoded the cursor"));
+        }
+    }
+
     fn dump_page(&self, cursor: Option<DumpCursor>) -> Result<DumpPage, ReadError> {
         let (after_record, after_hint) = match cursor {
             None => (None, None),

@@ -3,8 +3,9 @@
 use super::progress::BatchEvent;
 use super::runner::{BatchError, BatchRunner};
 use crate::advise::{AdviceQuery, AdviceVerdict, CandidateResult, QuorumCandidate};
+use crate::measures::{Measure, ResultTable, SeedResults};
 use crate::spec::Precision;
-use crate::sweep::{Measurements, SeedBatch, SweepRun, TrialConfiguration};
+use crate::sweep::{SeedBatch, TrialConfiguration};
 
 /// The utilization from which queues affect the latencies of a simulated node.
 const NEAR_SATURATION: f64 = 0.5;
@@ -95,11 +96,11 @@ impl BatchRunner {
         let mut evaluate = |candidate| -> Result<_, BatchError> {
             let configuration = query.configuration(candidate);
             let measured = self.measure(vec![configuration], &|runs| query.next_batch(runs), on_event)?;
-            if measured[0].utilization() < Some(NEAR_SATURATION) {
+            if measured[0].figure(Measure::Utilization).value < Some(NEAR_SATURATION) {
                 return Ok(query.evaluate(candidate, &measured[0]));
             }
             // The probes themselves delay the requests of a busy node.
-            let seeds = Vec::from_iter(measured[0].runs.iter().map(|run| run.seed));
+            let seeds = Vec::from_iter(measured[0].seeds.iter().filter_map(|run| run.seed));
             let costs = self.measure_without_probes(query, candidate, &seeds, on_event)?;
             Ok(query.evaluate_with_costs(candidate, &measured[0], &costs))
         };
@@ -137,7 +138,8 @@ impl BatchRunner {
         let measured =
             self.measure_without_probes(query, first, &[query.sampling.seeds.first()], on_event)?;
         // The larger quorums of other candidates may double the load.
-        Ok(measured.failed().count == 0 && measured.utilization() < Some(NEAR_SATURATION / 2.0))
+        Ok(!measured.figure(Measure::Failed).has_hits()
+            && measured.figure(Measure::Utilization).value < Some(NEAR_SATURATION / 2.0))
     }
 
     fn measure_without_probes(
@@ -146,9 +148,9 @@ impl BatchRunner {
         candidate: QuorumCandidate,
         seeds: &[u64],
         on_event: &mut dyn FnMut(BatchEvent),
-    ) -> Result<Measurements, BatchError> {
+    ) -> Result<ResultTable, BatchError> {
         let configuration = TrialConfiguration { probe_delay: None, ..query.configuration(candidate) };
-        let once = |runs: &[SweepRun]| {
+        let once = |runs: &[SeedResults]| {
             runs.is_empty().then(|| SeedBatch { seeds: seeds.to_vec(), expected_total: None })
         };
         Ok(self.measure(vec![configuration], &once, on_event)?.remove(0))

@@ -5,8 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::measures::SeedSamples;
 use crate::results::files::{ResultFileError, build_id, fingerprint, read_checksummed, write_checksummed};
-use crate::sweep::{RunSamples, TrialConfiguration};
+use crate::sweep::TrialConfiguration;
 
 /// Identifies a configuration in the cache.
 pub(super) struct CacheKey(String);
@@ -35,7 +36,7 @@ impl RunCache {
     }
 
     /// Returns the results of a run, or `None` if its entry is absent, unreadable or corrupt.
-    pub(super) fn get(&self, key: &CacheKey, seed: u64) -> Option<RunSamples> {
+    pub(super) fn get(&self, key: &CacheKey, seed: u64) -> Option<SeedSamples> {
         serde_json::from_str(&read_checksummed(&self.path(key, seed)).ok()?).ok()
     }
 
@@ -44,7 +45,7 @@ impl RunCache {
         &mut self,
         key: &CacheKey,
         seed: u64,
-        run: &RunSamples,
+        run: &SeedSamples,
     ) -> Result<(), ResultFileError> {
         if !self.is_writable {
             return Ok(());

@@ -11,27 +11,30 @@ use super::cache::CacheKey;
 use super::progress::{BatchEvent, BatchTimer};
 use super::runner::{BatchError, BatchRunner};
 use super::workers::{Job, Workers};
+use crate::measures::{Measure, ResultTable, SeedResults, SeedSamples};
 use crate::results::Shard;
 use crate::spec::SweepGrid;
-use crate::sweep::{Measurements, RunSamples, SeedBatch, SweepResults, SweepRun, TrialConfiguration};
+use crate::sweep::{SeedBatch, SweepResults, TrialConfiguration};
 
 /// The index of a configuration, and a seed.
 type RunId = (usize, u64);
 
 /// Returns the next seeds of a configuration that has had the given runs, or `None` if it is finished.
-type StoppingRule<'a> = &'a dyn Fn(&[SweepRun]) -> Option<SeedBatch>;
+type StoppingRule<'a> = &'a dyn Fn(&[SeedResults]) -> Option<SeedBatch>;
 
 /// The state of one configuration.
 struct ConfigurationState {
     configuration: TrialConfiguration,
     key: CacheKey,
     /// The finished runs by seed, until they are reduced to `measured`.
-    runs: BTreeMap<u64, RunSamples>,
+    runs: BTreeMap<u64, SeedSamples>,
+    /// The figures of the runs of the complete batches.
+    figures: BTreeMap<u64, SeedResults>,
     /// The number of seeds in all batches so far.
     planned: usize,
     /// A forecast of the final number of seeds, once the first batch is complete.
     expected: Option<f64>,
-    measured: Option<Measurements>,
+    measured: Option<ResultTable>,
 }
 
 impl BatchRunner {
@@ -54,21 +57,19 @@ impl BatchRunner {
         let indexes: Vec<usize> = shard.select(shuffled).collect();
 
         let configurations = indexes.iter().map(|&index| grid.configuration(&grid.points[index]));
-        let rule = |runs: &[SweepRun]| {
-            grid.sampling.next_batch(&Vec::from_iter(runs.iter().map(SweepRun::stale_rate)))
-        };
+        let rule = |runs: &[SeedResults]| grid.sampling.next_batch(&SeedResults::rates(runs, Measure::Stale));
         let measured = self.measure(configurations.collect(), &rule, on_event)?;
         Ok(SweepResults::new(grid, indexes.into_iter().zip(measured)))
     }
 
-    /// Returns the measurements of each configuration. They depend neither on the cache, nor on the order in
+    /// Returns the results of each configuration. They depend neither on the cache, nor on the order in
     /// which the runs finish.
     pub(super) fn measure(
         &mut self,
         configurations: Vec<TrialConfiguration>,
         rule: StoppingRule<'_>,
         on_event: &mut dyn FnMut(BatchEvent),
-    ) -> Result<Vec<Measurements>, BatchError> {
+    ) -> Result<Vec<ResultTable>, BatchError> {
         let mut states: Vec<_> = configurations.into_iter().map(ConfigurationState::new).collect();
         // Earlier configurations go first, so that few hold samples in memory.
         let mut queue = BTreeSet::new();
@@ -105,8 +106,11 @@ impl BatchRunner {
         queue: &mut BTreeSet<RunId>,
     ) {
         while state.runs.len() == state.planned {
-            let counts: Vec<SweepRun> = state.runs.values().map(|run| run.counts.clone()).collect();
-            let Some(batch) = rule(&counts) else {
+            for (&seed, samples) in &state.runs {
+                state.figures.entry(seed).or_insert_with(|| samples.into());
+            }
+            let Some(batch) = rule(&Vec::from_iter(state.figures.values().cloned())) else {
+                state.figures.clear();
                 state.expected = Some(state.planned as f64);
                 state.measured = Some(std::mem::take(&mut state.runs).into_values().collect());
                 return;
@@ -128,10 +132,18 @@ impl BatchRunner {
 impl ConfigurationState {
     fn new(configuration: TrialConfiguration) -> Self {
         let key = CacheKey::of(&configuration);
-        Self { configuration, key, runs: BTreeMap::new(), planned: 0, expected: None, measured: None }
+        Self {
+            configuration,
+            key,
+            runs: BTreeMap::new(),
+            figures: BTreeMap::new(),
+            planned: 0,
+            expected: None,
+            measured: None,
+        }
     }
 
-    fn job(&self, seed: u64) -> Job<RunSamples> {
+    fn job(&self, seed: u64) -> Job<SeedSamples> {
         let configuration = self.configuration.clone();
         Job::new(configuration.label.clone(), seed, move || configuration.sample(seed))
     }

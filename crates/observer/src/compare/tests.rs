@@ -4,13 +4,23 @@ use std::ops::Range;
 
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
-use chinwag_history::metrics::{MetricsSettings, measure};
 use serde_json::json;
 
 use super::DifferenceVerdict::{Higher, Lower, NotSignificant, TooFewSeeds, TooLittleData};
 use super::{ComparedRun, Comparison, DifferenceVerdict};
+use crate::experiment::ExperimentResults;
+use crate::measures::Measure;
 use crate::summary::tests::small_summary;
-use crate::summary::{RepeatedRun, RunDetails, RunSummary};
+use crate::summary::{RepeatedRun, RunSummary};
+
+const MEASURES: [Measure; 6] = [
+    Measure::Stale,
+    Measure::Failed,
+    Measure::ReadP50Ms,
+    Measure::ReadP99Ms,
+    Measure::WriteP50Ms,
+    Measure::WriteP99Ms,
+];
 
 /// Returns a run with 400 reads per seed, which take between `latency_ms` and one millisecond more. `timeouts`
 /// returns the number of reads that time out with a seed.
@@ -22,22 +32,21 @@ fn run(seeds: Range<u64>, latency_ms: u64, timeouts: fn(u64) -> u64) -> Compared
             let (latency_ns, outcome) = if id < timeouts(seed) {
                 (1_000_000_000, OperationOutcome::Unknown { reason: "timeout".to_owned() })
             } else {
-                (latency_ms * 1_000_000 + seed * 618_034 % 1_000_000, OperationOutcome::NotFound)
+                (latency_ms * 1_000_000 + seed * seed * 618_034 % 1_000_000, OperationOutcome::NotFound)
             };
             let read = Operation::new(id, 0, "a", OperationKind::Get, ConsistencyLevel::One, "k");
             Operation { intended: sent, sent, done: Some(sent + latency_ns), outcome, ..read }
         });
         let mut history = History { operations: operations.collect(), ..History::default() };
         history.header.seed = Some(seed);
-        let compact = CompactHistory::from_history(&history);
-        let metrics = measure(&compact, &MetricsSettings::default());
-        repeated.add(RunSummary::new(&history, metrics, RunDetails::default()), &compact);
+        let compact_history = CompactHistory::from_history(&history);
+        repeated.add(&ExperimentResults { history, compact_history, ..ExperimentResults::default() });
     }
     ComparedRun { label: format!("{latency_ms} ms"), summary: repeated.finish().unwrap(), link: None }
 }
 
 fn verdicts(runs: [ComparedRun; 2]) -> Vec<DifferenceVerdict> {
-    Comparison::new(runs.into()).groups[0].differences.iter().map(|it| it.verdict).collect()
+    Comparison::new(runs.into(), &MEASURES).groups[0].differences.iter().map(|it| it.verdict).collect()
 }
 
 #[test]
@@ -77,7 +86,10 @@ fn percentiles_among_timeouts_are_not_reported_as_equal() {
 fn intervals_have_a_width_that_grows_with_the_number_of_comparisons() {
     let runs = [run(0..5, 1, |_| 0), run(5..10, 1, |_| 0)];
     let [two, five] = [2, 5].map(|count| {
-        Comparison::new(runs.iter().cycle().take(count).cloned().collect()).groups.remove(0).differences
+        Comparison::new(runs.iter().cycle().take(count).cloned().collect(), &MEASURES)
+            .groups
+            .remove(0)
+            .differences
     });
     for (two, five) in two.iter().zip(&five).take(3) {
         assert!(Some(0.0) < two.high && two.high < five.high, "{two:?} {five:?}");
@@ -90,11 +102,14 @@ fn treatments_are_paired_by_name_and_settings_by_path() {
         let summary = RunSummary { treatment: treatment.to_owned(), configuration, ..small_summary() };
         ComparedRun { label: label.to_owned(), summary, link: None }
     };
-    let comparison = Comparison::by_treatment(vec![
-        run("a", "all", json!({})),
-        run("a", "one", json!({ "n": 3, "scenario": { "step": [{ "at": "1s" }] } })),
-        run("b", "one", json!({ "n": 3, "r": [1], "scenario": { "step": [{ "at": "2s" }] } })),
-    ]);
+    let comparison = Comparison::by_treatment(
+        vec![
+            run("a", "all", json!({})),
+            run("a", "one", json!({ "n": 3, "scenario": { "step": [{ "at": "1s" }] } })),
+            run("b", "one", json!({ "n": 3, "r": [1], "scenario": { "step": [{ "at": "2s" }] } })),
+        ],
+        &[],
+    );
     assert_eq!(comparison.unpaired, ["a/all"]);
     let [group] = &comparison.groups[..] else { panic!("{comparison}") };
     assert_eq!(json!(group.settings), json!({ "r": [null, [1]], "scenario.step[0].at": ["1s", "2s"] }));

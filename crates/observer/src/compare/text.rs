@@ -2,62 +2,49 @@
 
 use std::fmt;
 
-use chinwag_history::text::{milliseconds, percent, percent_digits};
+use chinwag_history::text::{decimal, milliseconds, percent_digits};
 use comfy_table::{CellAlignment, Table, presets};
 
-use super::{
-    ComparedMetric, Comparison, ComparisonGroup, DifferenceVerdict, MetricDifference, display_setting,
-};
-use crate::overview::percentile_cell;
-use crate::summary::{Repetitions, RunSummary};
+use super::{ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, MetricDifference, display_setting};
+use crate::measures::{ResultTable, Unit};
 
 /// The maximum number of differing settings that the terminal lists for one group.
 const MAX_SETTINGS_SHOWN: usize = 20;
 
-impl ComparedMetric {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::StaleRate => "stale reads",
-            Self::FailureRate => "failed requests",
-            Self::ReadP50Ms => "read p50",
-            Self::ReadP99Ms => "read p99",
-            Self::WriteP50Ms => "write p50",
-            Self::WriteP99Ms => "write p99",
-        }
-    }
-
-    /// Formats the metric's value in a run. A percentile that falls among timeouts is marked with `>=`.
-    pub(crate) fn cell(self, summary: &RunSummary) -> String {
-        let seeds = summary.over_seeds();
-        match self {
-            Self::StaleRate => seeds.stale.proportion().to_string(),
-            Self::FailureRate => percent(seeds.failed.rate),
-            _ => percentile_cell(self.percentile(&seeds.reads, &seeds.writes)),
-        }
-    }
-
-    fn signed(self, difference: f64) -> String {
-        // Times are recorded in nanoseconds, so any smaller difference is a rounding error.
-        let difference = if self.is_rate() { difference } else { (difference * 1e6).round() / 1e6 };
-        let sign = match difference {
-            0.0 => "",
-            ..0.0 => "-",
-            _ => "+",
-        };
-        match difference.abs() {
-            size if self.is_rate() => format!("{sign}{} pp", percent_digits(size)),
-            // A smaller unit shows whether an interval includes zero.
-            size if size > 0.0 && size < 0.01 => format!("{sign}{:.0} ns", size * 1e6),
-            size => format!("{sign}{}", milliseconds(Some(size))),
-        }
+/// Formats a difference with its sign.
+fn signed(difference: f64, unit: Unit) -> String {
+    // Times are recorded in nanoseconds, so any smaller difference is a rounding error.
+    let difference = if unit == Unit::Ratio { difference } else { (difference * 1e6).round() / 1e6 };
+    let sign = match difference {
+        0.0 => "",
+        ..0.0 => "-",
+        _ => "+",
+    };
+    let size = difference.abs();
+    match unit {
+        Unit::Ratio => format!("{sign}{} pp", percent_digits(size)),
+        // A smaller unit shows whether an interval includes zero.
+        Unit::Milliseconds if size > 0.0 && size < 0.01 => format!("{sign}{:.0} ns", size * 1e6),
+        Unit::Milliseconds => format!("{sign}{}", milliseconds(Some(size))),
+        Unit::PerRequest => format!("{sign}{}", decimal(Some(size), 2)),
     }
 }
 
 impl MetricDifference {
+    /// Returns the name of the measure, or the indented label of the phase of `run`.
+    pub(crate) fn name(&self, run: &ComparedRun) -> String {
+        let phase = self.phase.map(|index| format!("  {}", run.summary.results.phases[index].label()));
+        phase.unwrap_or_else(|| self.measure.label().to_owned())
+    }
+
+    fn cell(&self, run: &ComparedRun) -> String {
+        self.measure.format(run.summary.results.all_seeds.get(self.measure, self.phase).unwrap_or_default())
+    }
+
     /// Formats the difference, its confidence interval and the verdict.
     pub(crate) fn cells(&self) -> [String; 3] {
-        let [difference, low, high] =
-            [self.difference, self.low, self.high].map(|value| value.map(|value| self.metric.signed(value)));
+        let [difference, low, high] = [self.difference, self.low, self.high]
+            .map(|value| value.map(|value| signed(value, self.measure.unit())));
         let interval = match (low, high) {
             (Some(low), Some(high)) => format!("{low} to {high}"),
             (Some(low), None) => format!("at least {low}"),
@@ -81,8 +68,17 @@ impl ComparisonGroup {
         self.pairs().map(|(baseline, run, differences)| {
             let clause = |(verdict, text): (DifferenceVerdict, &str)| {
                 let matching = differences.iter().filter(|it| it.verdict == verdict);
-                let names = Vec::from_iter(matching.map(|it| it.metric.name()));
-                (!names.is_empty()).then(|| format!("{text} {}", names.join(", ")))
+                let names = Vec::from_iter(matching.map(|it| match it.phase {
+                    None => it.measure.label().to_owned(),
+                    Some(index) => {
+                        format!(
+                            "{} during \"{}\"",
+                            it.measure.label(),
+                            run.summary.results.phases[index].name
+                        )
+                    }
+                }));
+                (!names.is_empty()).then(|| format!("{text} {}", names.join(" and ")))
             };
             let significant =
                 [(DifferenceVerdict::Lower, "lower in"), (DifferenceVerdict::Higher, "higher in")];
@@ -111,15 +107,15 @@ impl Comparison {
         let method = format!(
             "A difference is significant if its interval excludes zero; \"no\" does not mean that the values are\n\
              equal. The intervals come from the variation between seeds, and are corrected for {} comparisons.\n\
-             p50 and p99 are percentiles of response time over all seeds, and their differences are averaged seed\n\
-             by seed; pp means percentage points.",
+             Each value covers the requests of all seeds. The difference of a time is averaged seed by seed;\n\
+             pp means percentage points.",
             self.comparisons
         );
         let mut differences = self.groups.iter().flat_map(|group| &group.differences);
         let remedy = differences.any(|it| it.verdict == DifferenceVerdict::TooFewSeeds).then(|| {
             format!(
                 "A test of significance needs at least {} seeds of each run. Run the experiments with `--repeat 10`.",
-                Repetitions::MIN_SEEDS
+                ResultTable::MIN_SEEDS
             )
         });
         unpaired.into_iter().chain([method]).chain(remedy)
@@ -134,9 +130,7 @@ impl fmt::Display for Comparison {
                 writeln!(f, "{treatment}{finding}")?;
                 let header = ["", "baseline", "run", "difference", "95 % interval", "significant"];
                 let rows = differences.iter().map(|difference| {
-                    let metric = difference.metric;
-                    let values =
-                        [metric.name().to_owned(), metric.cell(&baseline.summary), metric.cell(&run.summary)];
+                    let values = [difference.name(run), difference.cell(baseline), difference.cell(run)];
                     [values, difference.cells()].concat()
                 });
                 writeln!(f, "{}\n", table(header.into(), rows))?;
@@ -174,7 +168,7 @@ mod tests {
 
     #[test]
     fn small_differences_are_not_enlarged() {
-        let texts = [1.39e-17, -0.000_28, 0.009, 0.25].map(|ms| ComparedMetric::ReadP50Ms.signed(ms));
+        let texts = [1.39e-17, -0.000_28, 0.009, 0.25].map(|ms| signed(ms, Unit::Milliseconds));
         assert_eq!(texts, ["0 ms", "-280 ns", "+9000 ns", "+0.25 ms"]);
     }
 }

@@ -18,38 +18,38 @@ use super::convergence::read_replicas;
 use super::divergence::{ReplicaInspector, VersionsByKey};
 use super::events::FaultTimeline;
 use super::placement::Placements;
+use super::results::Agreement;
 use super::store_client::StoreClients;
-use crate::summary::{Agreement, Phase};
+use crate::summary::Phase;
 
 /// The shortest pause between two comparisons.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// A pause is the time waited so far divided by this number, for a resolution of 5 %.
 const PAUSES_PER_ELAPSED: u32 = 20;
 
-/// The phases of a run, each with its recovery if that is measured.
+/// For each phase of a run, its recovery if that is measured.
 #[derive(Debug)]
-pub(super) struct Recoveries(Vec<(Phase, Option<Recovery>)>);
+pub(super) struct Recoveries(Vec<Option<Recovery>>);
 
 impl Recoveries {
     /// Prepares the measurement for a scenario that begins at `start`.
     pub(super) fn new(
-        phases: Vec<Phase>,
+        phases: &[Phase],
         scenario: &Scenario,
         start: Instant,
         can_compare_replicas: bool,
     ) -> Self {
         let faults = FaultTimeline::new(scenario).periods(Duration::ZERO);
-        let with_recovery = |phase: Phase| {
+        let recovery = |phase: &Phase| {
             // Random faults may end before their phase does.
             let ends_ms = faults.iter().map(|fault| fault.to_ms).filter(|&end_ms| end_ms <= phase.from_ms);
             let end = ends_ms
                 .reduce(f64::max)
                 .map_or_else(|| phase.start(), |ms| Duration::from_secs_f64(ms / 1000.0));
-            let recovery = (phase.is_recovery && can_compare_replicas)
-                .then(|| Recovery { began: start + end, agreed: Cell::default() });
-            (phase, recovery)
+            (phase.is_recovery && can_compare_replicas)
+                .then(|| Recovery { began: start + end, agreed: Cell::default() })
         };
-        Self(phases.into_iter().map(with_recovery).collect())
+        Self(phases.iter().map(recovery).collect())
     }
 
     /// Compares the replicas for as long as the future is polled: with the `inspector`, or else through `clients`.
@@ -59,8 +59,7 @@ impl Recoveries {
         placements: &Placements,
         inspector: Option<&ReplicaInspector>,
     ) -> T {
-        let recoveries = self.0.iter().filter_map(|(_, recovery)| recovery.as_ref());
-        join_all(recoveries.map(async |recovery| match inspector {
+        join_all(self.0.iter().flatten().map(async |recovery| match inspector {
             Some(inspector) => recovery.watch(async || inspector.divergent_keys()).await,
             None => recovery.watch(async || read_values(clients, placements).await).await,
         }))
@@ -69,11 +68,8 @@ impl Recoveries {
     }
 
     /// Ends the measurement. `converged` is the time from which all replicas were equal, if there is one.
-    pub(super) fn finish(self, converged: Option<Instant>) -> Vec<Phase> {
-        self.0
-            .into_iter()
-            .map(|(phase, recovery)| Phase { agreement: recovery.map(|it| it.finish(converged)), ..phase })
-            .collect()
+    pub(super) fn finish(self, converged: Option<Instant>) -> Vec<Option<Agreement>> {
+        self.0.into_iter().map(|recovery| recovery.map(|it| it.finish(converged))).collect()
     }
 }
 

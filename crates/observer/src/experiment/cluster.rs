@@ -380,9 +380,11 @@ impl Cluster {
                 read_repair: self.plan.read_policy.repair.unwrap_or_default(),
                 hinted_handoff: self.plan.hinted_handoff,
                 hint_window: self.plan.hint_window,
+                hint_period: self.plan.hint_period,
                 catch_up: self.plan.catch_up,
             },
             wall_clock_timestamps: self.plan.wall_clock_timestamps,
+            skip_startup_checks: self.plan.skip_startup_checks,
             buckets: self.plan.buckets(),
             initial_zones: self.plan.shape.zones(&self.plan.regions),
             ..self.plan.shape.config(name, listen)

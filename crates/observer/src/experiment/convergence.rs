@@ -59,13 +59,11 @@ pub(super) async fn read_replicas(clients: &StoreClients, keys: &[String]) -> Fi
     FinalState { replicas }
 }
 
-/// The times at which replicas converged and stayed converged.
+/// The result of the wait for convergence.
 #[derive(Debug)]
-pub(super) struct ConvergenceTimes {
-    /// When all keys had converged; `None` if they had not by the deadline.
-    pub(super) all: Option<Instant>,
-    /// When each key converged, for the keys that were converged at the end.
-    pub(super) keys: Vec<Instant>,
+pub(super) struct Convergence {
+    /// The time from which all keys stayed converged; `None` if they had not converged by the deadline.
+    pub(super) since: Option<Instant>,
     /// The number of keys whose replicas differed at the end. An inspector also compares the disks of stopped nodes.
     pub(super) differing: usize,
 }
@@ -80,7 +78,7 @@ pub(super) async fn wait_for_convergence(
     is_finished: impl Fn() -> bool,
     poll_interval: Duration,
     deadline: Instant,
-) -> ConvergenceTimes {
+) -> Convergence {
     let start = Instant::now();
     let mut tracker = ConvergenceTracker::default();
     let mut is_converged = false;
@@ -93,25 +91,22 @@ pub(super) async fn wait_for_convergence(
             let fingerprint = Some(inspector.fingerprint());
             let is_overdue = !is_converged && inspected_at.elapsed() >= UNCHANGED_POLL_INTERVAL;
             if fingerprint != last_fingerprint || is_overdue {
-                is_converged = tracker.record(inspector.unconverged_keys());
+                is_converged = tracker.record(&inspector.unconverged_keys());
                 last_fingerprint = fingerprint;
                 inspected_at = Instant::now();
             }
             if is_converged && was_finished {
-                is_converged = tracker.record(read_unconverged_inspected_keys(clients, inspector).await);
+                is_converged = tracker.record(&read_unconverged_inspected_keys(clients, inspector).await);
             }
             pause = pause.min((start.elapsed() / INSPECTIONS_PER_ELAPSED).max(INSPECTION_INTERVAL_MIN));
         } else {
-            is_converged = tracker.record(read_unconverged_keys(clients, placements).await);
+            is_converged = tracker.record(&read_unconverged_keys(clients, placements).await);
         }
         let is_done = is_converged && was_finished;
         if is_done || Instant::now() >= deadline {
-            let differing = inspector
-                .filter(|_| !is_done)
-                .map_or(tracker.unconverged.len(), |it| it.divergent_keys().len());
-            let times = tracker.into_times(inspector.map_or(placements.len(), ReplicaInspector::key_count));
-            let all = is_done.then(|| times.iter().copied().fold(start, Instant::max));
-            return ConvergenceTimes { all, keys: times, differing };
+            let differing =
+                inspector.filter(|_| !is_done).map_or(tracker.unconverged, |it| it.divergent_keys().len());
+            return Convergence { since: tracker.converged_since.filter(|_| is_done), differing };
         }
         sleep(pause).await;
     }
@@ -140,35 +135,20 @@ async fn read_unconverged_inspected_keys(
     divergent.chain(inspector.keys_owned_by(|owner| !state.replicas.contains_key(owner))).collect()
 }
 
-/// Tracks since when each key has been converged. Only the keys that a comparison has found unconverged take
-/// memory and time.
+/// Tracks since when all keys have been converged.
 #[derive(Debug, Default)]
 struct ConvergenceTracker {
-    first_comparison: Option<Instant>,
-    unconverged: BTreeSet<String>,
-    /// The keys that were unconverged and no longer are, each with the time of the comparison that found it
-    /// so.
-    converged_since: BTreeMap<String, Instant>,
+    /// The number of keys that the last comparison found unconverged.
+    unconverged: usize,
+    converged_since: Option<Instant>,
 }
 
 impl ConvergenceTracker {
     /// Records the result of a comparison that has just ended, and returns true if all keys have converged.
-    fn record(&mut self, unconverged: BTreeSet<String>) -> bool {
-        let now = Instant::now();
-        self.first_comparison.get_or_insert(now);
-        self.converged_since.extend(self.unconverged.difference(&unconverged).map(|key| (key.clone(), now)));
-        for key in &unconverged {
-            self.converged_since.remove(key);
-        }
-        self.unconverged = unconverged;
-        self.unconverged.is_empty()
-    }
-
-    /// Returns the time at which each converged key converged, out of `key_count` keys.
-    fn into_times(self, key_count: usize) -> Vec<Instant> {
-        let never_unconverged = key_count - self.unconverged.len() - self.converged_since.len();
-        let first =
-            self.first_comparison.into_iter().flat_map(|time| std::iter::repeat_n(time, never_unconverged));
-        first.chain(self.converged_since.into_values()).collect()
+    fn record(&mut self, unconverged: &BTreeSet<String>) -> bool {
+        self.unconverged = unconverged.len();
+        self.converged_since =
+            unconverged.is_empty().then(|| self.converged_since.unwrap_or_else(Instant::now));
+        unconverged.is_empty()
     }
 }

@@ -48,6 +48,20 @@ struct InspectorState {
     starts: u64,
     /// The messages that nodes had sent when they crashed.
     messages_of_crashed: u64,
+    /// `None` unless the run has asked for the versions that disk losses destroy.
+    disk_losses: Option<DiskLosses>,
+}
+
+/// The keys and dots of some versions, including tombstones.
+pub(super) type KeyDots = BTreeSet<(String, WireDot)>;
+
+/// Finds the versions of which a lost disk had the last copy.
+#[derive(Debug, Default)]
+struct DiskLosses {
+    /// The versions and hints of each node that is down, or `None` if they could not be read.
+    stored_by_crashed: BTreeMap<String, Option<KeyDots>>,
+    /// For each lost disk, the versions that no other node stored, or `None` if some node could not be read.
+    last_copies: Vec<Option<KeyDots>>,
 }
 
 #[derive(Debug, Default)]
@@ -243,7 +257,7 @@ impl ReplicaInspector {
         self.0.lock().keys_owned_by(is_selected).collect()
     }
 
-    /// Returns the number of [messages](crate::summary::Traffic::messages) that all nodes have sent, in all their
+    /// Returns the number of requests and responses that all nodes have sent, in all their
     /// runs.
     pub(super) fn messages(&self) -> u64 {
         let state = self.0.lock();
@@ -294,14 +308,22 @@ impl ReplicaInspector {
     pub(super) fn record_start(&self, name: &str, node: &Arc<Node>) {
         let mut state = self.0.lock();
         state.starts += 1;
+        if let Some(losses) = &mut state.disk_losses {
+            losses.stored_by_crashed.remove(name);
+        }
         state.nodes.insert(name.to_owned(), ReplicaHandle::Running(Arc::downgrade(node)));
     }
 
     /// Snapshots the versions of a node that is about to crash. The snapshot represents the node until it
     /// restarts.
     pub(super) fn record_crash(&self, name: &str) {
-        let InspectorState { partitions, nodes, messages_of_crashed, .. } = &mut *self.0.lock();
+        let InspectorState { partitions, nodes, messages_of_crashed, disk_losses, .. } = &mut *self.0.lock();
         if let Some(replica) = nodes.get_mut(name) {
+            if let (Some(losses), ReplicaHandle::Running(node)) = (disk_losses, &replica) {
+                losses
+                    .stored_by_crashed
+                    .insert(name.to_owned(), node.upgrade().and_then(|it| it.stored_dots().ok()));
+            }
             *messages_of_crashed += replica.messages();
             let versions =
                 partitions.keys().map(|&partition| (partition, replica.versions(partition).into_owned()));
@@ -311,7 +333,27 @@ impl ReplicaInspector {
 
     /// Records that a crashed node has lost its disk.
     pub(super) fn record_disk_loss(&self, name: &str) {
-        self.0.lock().nodes.insert(name.to_owned(), ReplicaHandle::Down(BTreeMap::new()));
+        let mut state = self.0.lock();
+        state.nodes.insert(name.to_owned(), ReplicaHandle::Down(BTreeMap::new()));
+        let running = state.running();
+        let Some(losses) = &mut state.disk_losses else { return };
+        let lost = losses.stored_by_crashed.remove(name).flatten();
+        let on_running = running.iter().map(|(_, node)| node.stored_dots().ok());
+        let mut others = on_running.chain(losses.stored_by_crashed.values().cloned());
+        losses
+            .last_copies
+            .push(lost.and_then(|lost| others.try_fold(lost, |lost, other| Some(&lost - &other?))));
+    }
+
+    /// Makes the inspector find the [last copies](Self::last_copies) on each lost disk. Each crash then reads all of its
+    /// node's data.
+    pub(super) fn follow_disk_losses(&self) {
+        self.0.lock().disk_losses = Some(DiskLosses::default());
+    }
+
+    /// Returns, for each lost disk in time order, the versions that no other node stored, as far as they are known.
+    pub(super) fn last_copies(&self) -> Vec<Option<KeyDots>> {
+        self.0.lock().disk_losses.as_ref().map(|losses| losses.last_copies.clone()).unwrap_or_default()
     }
 
     /// Returns all nodes, and whether each is running.

@@ -56,13 +56,13 @@ impl DivergenceCause {
         Some(Self { description: format!("{anti_entropy} and {hints}"), lasting_outage: None })
     }
 
-    /// Replaces the violations that this cause explains with the number of `keys` whose replicas differ.
-    pub(super) fn apply_to(self, results: &mut ExperimentResults, keys: u64) {
+    /// Replaces the violations that this cause explains with the number of `keys` whose replicas differ, `of` all keys.
+    pub(super) fn apply_to(self, results: &mut ExperimentResults, keys: u64, of: u64) {
         let is_unconverged = results.converged_after.is_none() && results.undecided.is_none();
         if is_unconverged || self.lasting_outage.is_some() {
             results.violations.retain(|violation| !self.explains(violation.invariant));
         }
-        results.unconverged = is_unconverged.then_some(UnconvergedKeys { keys, cause: self.description });
+        results.unconverged = is_unconverged.then_some(UnconvergedKeys { keys, of, cause: self.description });
     }
 
     /// Returns true if this cause explains a violation of `invariant`. No cause explains a lost write.

@@ -27,7 +27,9 @@ pub enum ExperimentError {
     Workload(#[from] WorkloadError),
     /// The scenario has simulated disks or slow nodes, and the experiment is not a simulation. Nothing was
     /// started.
-    #[error("`slow` steps, disk faults and the [disk] table work only in a simulation")]
+    #[error(
+        "`slow` steps, disk faults, the [disk] table and the speeds of the [simulation] table work only in a simulation"
+    )]
     NeedsSimulation,
     /// A search for violations is inconclusive, for the given reason.
     #[error("the final state was not checked, because {0}")]

@@ -109,15 +109,15 @@ impl Experiment {
     ) -> Result<ExperimentResults, ExperimentError> {
         let plan = self.cluster.clone();
         let seed = self.seed;
-        let is_checked = !options.history_only;
+        let is_checked = options.checks_invariants;
         let is_traced = options.traces || (is_checked && plan.kind == BucketKind::Lww);
         let mut runner = self.into_runner(testbed.table().clone(), options)?;
         // A sample reads the disks, and may thus find corruption. A replay must find it at the same time.
         runner.is_simulated = testbed.is_simulated();
-        runner.samples_divergence = is_traced || testbed.has_faulty_disks();
+        runner.samples_divergence = (is_traced && is_checked) || testbed.has_faulty_disks();
         let cluster =
             Cluster::start_for(&runner.scenario, plan, testbed, is_traced.then(Arc::default), seed).await?;
-        let system = InProcessSystem::new(cluster, if is_checked { runner.keys() } else { &[] });
+        let system = InProcessSystem::new(cluster, runner.keys());
         runner.run(Box::new(system)).await
     }
 

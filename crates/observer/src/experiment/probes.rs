@@ -20,7 +20,7 @@ use super::store_client::NodeClient;
 use crate::workload::{PlannedOperation, Workload};
 
 /// The session number of every probe in a history.
-pub(crate) const PROBE_SESSION: u32 = u32::MAX;
+pub(crate) const PROBE_SESSION: u32 = u32::MAX - 1;
 /// The id of a probe is the id of its write plus this offset, which no workload reaches.
 const ID_OFFSET: u64 = 1 << 48;
 /// The expected number of probes per request of the workload, if the workload has enough writes.

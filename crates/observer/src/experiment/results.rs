@@ -7,16 +7,27 @@ use chinwag_fuzz_net::LinkReport;
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::History;
 use chinwag_history::invariants::{Invariant, InvariantViolation};
+use chinwag_history::metrics::LostWrite;
 use chinwag_history::pacing::LoadSummary;
 use chinwag_node::{NodeActivity, QueueLoad};
 use chinwag_protocol::staleness::FreshnessCounts;
 
 use super::live_stats::LevelStats;
 use super::recorder::Recorder;
+use super::traffic::Traffic;
 use crate::failure_detection::FailureDetectorStats;
 use crate::registers::LinearizabilityResult;
 use crate::sessions::SessionResults;
-use crate::summary::{Convergence, Divergence, ExchangeRecord, FaultPeriod, Phase, Traffic, UnconvergedKeys};
+use crate::summary::{Divergence, ExchangeRecord, FaultPeriod, Phase, UnconvergedKeys};
+
+/// The time from the end of a fault until every replica had the writes from before that moment, or newer ones.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Agreement {
+    /// False if the run ended first. The time is then a lower bound.
+    pub is_reached: bool,
+    /// The time in milliseconds, with a resolution of 5 % or 10 ms, whichever is more.
+    pub after_ms: f64,
+}
 
 /// A snapshot of a running experiment's progress.
 #[derive(Debug, Clone)]
@@ -88,9 +99,14 @@ pub struct ExperimentResults {
     pub faults: Vec<FaultPeriod>,
     /// The start of the scenario, measured from the start of the history.
     pub scenario_start: Duration,
-    /// The phases of the scenario. Only a [summary](Self::summarize) counts their requests.
+    /// The phases of the scenario.
     pub phases: Vec<Phase>,
-    /// See [`RunSummary::utilization`](crate::summary::RunSummary::utilization).
+    /// For each phase, how soon the replicas agreed again. `None` unless the phase is a recovery whose replicas were compared.
+    pub agreements: Vec<Option<Agreement>>,
+    /// The acknowledged writes that were lost, or may have been.
+    pub lost_writes: Vec<LostWrite>,
+    /// The processor time that the busiest node's requests need at its normal speed, as a fraction of the scenario's
+    /// duration. `None` unless the run was simulated.
     pub utilization: Option<f64>,
     /// The keys whose replicas still differed at the end, if the settings explain the difference.
     pub unconverged: Option<UnconvergedKeys>,
@@ -114,8 +130,6 @@ pub struct ExperimentResults {
     pub exchanges: Vec<ExchangeRecord>,
     /// The number of divergent keys over time.
     pub divergence: Divergence,
-    /// How soon after the end of writes the replicas of each key converged.
-    pub convergence: Convergence,
     /// The highest high-water mark of each kind of queue, over all nodes.
     pub queues: Vec<QueuePeak>,
     /// The accuracy and speed of the failure detector.

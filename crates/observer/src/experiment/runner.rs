@@ -10,18 +10,20 @@ use std::time::Duration;
 use chinwag_fuzz_net::{FaultTable, PreciseTimer, Scenario, ScenarioStep};
 use chinwag_history::history::{HistoryHeader, Operation, ScenarioEvent};
 use chinwag_history::invariants::FinalState;
+use chinwag_history::metrics::{LossEvidence, lost_writes};
 use chinwag_history::pacing::{EarlyWriteStop, LoadSummary};
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tokio::time::{Instant, sleep_until};
 
 use super::agreement::Recoveries;
-use super::convergence::{read_replicas, wait_for_convergence};
+use super::convergence::{ConvergencePolicy, read_replicas, wait_for_convergence};
 use super::divergence::{DivergenceSampler, ReplicaInspector};
 use super::divergence_cause::DivergenceCause;
 use super::driver::{DriverConfig, PreloadedRecords, drive, preload};
 use super::error::ExperimentError;
 use super::events::FaultTimeline;
 use super::final_reads::read_final_values;
+use super::losses::{disk_losses, wipes_disk};
 use super::placement::Placements;
 use super::probes::ProbeSender;
 use super::recorder::{HistoryStorage, Recorder};
@@ -32,7 +34,7 @@ use super::store_client::{NodeClient, StoreClients};
 use super::system::{FinishedRun, SystemUnderTest};
 use super::time::nanos;
 use super::traffic::TrafficMeter;
-use crate::summary::{Convergence, Phase};
+use crate::summary::Phase;
 use crate::workload::WorkloadPlan;
 
 /// How often progress is reported.
@@ -48,12 +50,11 @@ pub struct RunOptions<'a> {
     /// samples the divergence of its replicas. Neither changes the packets of a simulation. A run that checks
     /// a last-writer-wins bucket is always traced, because the invariant needs the traces.
     pub traces: bool,
-    /// Makes the run cheaper, for callers that make thousands. No recovery is awaited, no invariant is checked
-    /// and no progress is reported. Of the results, only `history`, `compact_history`, `unsent`, `traffic` and
-    /// `utilization` are set.
-    pub history_only: bool,
-    /// With `history_only`, follows a sample of the workload's writes with a read after this delay. These
-    /// probes add about a tenth to the requests, and are in `history` but not in `compact_history`.
+    /// Whether the run checks the invariants. Without the checks, a run has the same [samples](ExperimentResults::samples), but no
+    /// verdicts and no details about its nodes.
+    pub checks_invariants: bool,
+    /// Follows a sample of the workload's writes with a read after this delay. These probes add about a tenth to the
+    /// requests, and are in `history` but not in `compact_history`.
     pub probe_delay: Option<Duration>,
 }
 
@@ -63,7 +64,7 @@ impl Default for RunOptions<'_> {
             storage: HistoryStorage::Memory,
             on_progress: None,
             traces: true,
-            history_only: false,
+            checks_invariants: true,
             probe_delay: None,
         }
     }
@@ -74,7 +75,7 @@ impl fmt::Debug for RunOptions<'_> {
         f.debug_struct("RunOptions")
             .field("storage", &self.storage)
             .field("traces", &self.traces)
-            .field("history_only", &self.history_only)
+            .field("checks_invariants", &self.checks_invariants)
             .finish_non_exhaustive()
     }
 }
@@ -118,57 +119,34 @@ impl Runner<'_> {
         Self: 'a,
     {
         system.complete_header(&mut self.header);
-        if self.options.history_only {
-            Box::pin(self.record(system))
-        } else {
-            Box::pin(self.record_and_check(system))
-        }
+        Box::pin(self.record(system))
     }
 
     fn traffic_meter(&self, system: &dyn SystemUnderTest) -> TrafficMeter {
         TrafficMeter { nodes: system.inspector(), network: self.is_simulated.then(|| self.table.clone()) }
     }
 
+    /// Returns the time for which the run waits for the replicas after its workload. Replicas that need not converge would use up
+    /// the whole timeout, which only a verdict or a recovery time is worth.
+    fn convergence_timeout(&self, policy: ConvergencePolicy) -> Duration {
+        let is_awaited = self.options.checks_invariants
+            || self.divergence_cause.is_none()
+            || self.phases.iter().any(|phase| phase.is_recovery);
+        if is_awaited { policy.timeout } else { Duration::ZERO }
+    }
+
+    #[expect(clippy::too_many_lines, reason = "the stages of a run share most of their state")]
     async fn record(
         self,
         mut system: Box<dyn SystemUnderTest + '_>,
     ) -> Result<ExperimentResults, ExperimentError> {
         let meter = self.traffic_meter(&*system);
-        let Self { scenario, mut plan, header, table, options, .. } = self;
-        let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
-        let (clients, zero) = system.begin_history(&scenario, plan.workload(), &recorder).await;
-        let (loaded, config) =
-            prepare(&*system, &mut plan, &clients, &recorder, zero, &scenario, &table).await;
-        let probing = OptionFuture::from(
-            options
-                .probe_delay
-                .map(|delay| ProbeSender::new(delay, plan.workload(), &clients, &config).run()),
-        );
-        let timeline = RefCell::new(FaultTimeline::new(&scenario));
-        let playing = play_and_record(&scenario, &table, &mut *system, &timeline, &config);
-        let measured_from = config.start + plan.workload().measured_after();
-        let driving = meter.measure(measured_from, drive(plan, &clients, loaded, config.clone()));
-        let (played, (driven, traffic), _) = tokio::join!(playing, driving, probing);
-        played?;
-        let unsent = driven?.unsent;
-        let (history, compact_history) = recorder.finish().map_err(ExperimentError::History)?;
-        Ok(ExperimentResults {
-            history,
-            compact_history,
-            unsent,
-            traffic,
-            utilization: system.utilization(),
-            ..ExperimentResults::default()
-        })
-    }
-
-    async fn record_and_check(
-        self,
-        mut system: Box<dyn SystemUnderTest + '_>,
-    ) -> Result<ExperimentResults, ExperimentError> {
-        let meter = self.traffic_meter(&*system);
+        let policy = system.convergence_policy();
+        let convergence_timeout = self.convergence_timeout(policy);
         let Self { scenario, mut plan, keys, header, table, samples_divergence, mut options, .. } = self;
         let workload = plan.workload().clone();
+        let compare_and_set = header.compare_and_set;
+        plan.set_data_model(header.model, compare_and_set);
 
         let recorder = Recorder::new(&options.storage, header).map_err(ExperimentError::History)?;
         let (clients, zero) = system.begin_history(&scenario, &workload, &recorder).await;
@@ -176,19 +154,24 @@ impl Runner<'_> {
         let nodes = system.nodes();
         let inspector = system.inspector();
         let key_count = inspector.as_ref().map_or(placements.len(), ReplicaInspector::key_count);
+        if let Some(inspector) = inspector.as_ref().filter(|_| scenario.steps().iter().any(wipes_disk)) {
+            inspector.follow_disk_losses();
+        }
         let sampled = inspector.clone().filter(|_| samples_divergence && key_count > 0);
         let mut sampler = sampled.map(|inspector| DivergenceSampler::new(inspector, zero));
         let (loaded, config) =
             prepare(&*system, &mut plan, &clients, &recorder, zero, &scenario, &table).await;
         let DriverConfig { start, duration, writes_until, .. } = config;
-        let policy = system.convergence_policy();
-        let deadline = start + duration + policy.timeout;
+        let deadline = start + duration + convergence_timeout;
 
         let can_compare = key_count > 0 && !policy.waits_for_workload;
-        let recoveries = Recoveries::new(self.phases, &scenario, start, can_compare);
+        let recoveries = Recoveries::new(&self.phases, &scenario, start, can_compare);
         let timeline = RefCell::new(FaultTimeline::new(&scenario));
         let is_load_done = Cell::new(false);
         let playing = play_and_record(&scenario, &table, &mut *system, &timeline, &config);
+        let probing = OptionFuture::from(
+            options.probe_delay.map(|delay| ProbeSender::new(delay, &workload, &clients, &config).run()),
+        );
         let driving = async {
             let links_before = table.stats();
             let driving = drive(plan, &clients, loaded, config.clone());
@@ -214,18 +197,19 @@ impl Runner<'_> {
                 on_progress(progress(&config, &timeline.borrow(), inspector.as_ref(), sampler.as_ref()));
             }
         });
-        let running = Box::pin(async { tokio::join!(playing, driving, converging) });
-        let (played, (pacing, traffic, region_bytes), converged) = tokio::select! {
+        let running = Box::pin(async { tokio::join!(playing, driving, converging, probing) });
+        let (played, (pacing, traffic, region_bytes), converged, _) = tokio::select! {
             biased;
             results = running => results,
             never = reporting => never,
             never = recoveries.watch(&nodes, &placements, inspector.as_ref()) => never,
         };
-        let phases = recoveries.finish(converged.all);
+        let agreements = recoveries.finish(converged.since);
         played?;
         let pacing = pacing?;
 
         system.quiesce(deadline).await;
+        let is_complete = converged.since.is_some() && Instant::now() < deadline;
         let divergence = sampler.map(DivergenceSampler::finish).unwrap_or_default();
         let (state, final_reads) = read_final_state(nodes, clients, &placements, &keys, &config).await;
         let session_counts = recorder.session_counts(std::mem::take);
@@ -233,21 +217,33 @@ impl Runner<'_> {
         let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
             .filter(|_| writes_until < duration && workload.reads < 1.0 && workload.trace.is_none());
+        let disk_losses = disk_losses(&scenario, start - zero, inspector.as_ref());
+        // The final state does not include registers. The check of linearizability finds their losses.
+        let evidence = (!compare_and_set).then_some(LossEvidence {
+            state: &state,
+            is_complete,
+            final_reads: &final_reads,
+            disk_losses: &disk_losses,
+        });
         let mut results = ExperimentResults {
+            lost_writes: lost_writes(&compact_history, evidence),
             load: LoadSummary { writes_stopped, ..pacing.summary(&compact_history) },
             unsent: pacing.unsent,
             history,
             compact_history,
             faults: FaultTimeline::new(&scenario).periods(start - zero),
             scenario_start: start - zero,
-            phases,
+            phases: self.phases,
+            agreements,
             utilization: system.utilization(),
             divergence,
             region_bytes,
             traffic,
-            convergence: Convergence::new(key_count as u64, converged.keys.into_iter().map(after_writes)),
             ..ExperimentResults::default()
         };
+        if !options.checks_invariants {
+            return Ok(results);
+        }
         let nodes_down = self.divergence_cause.as_ref().and_then(|cause| cause.lasting_outage).unwrap_or(0);
         let run = FinishedRun {
             scenario: &scenario,
@@ -262,9 +258,9 @@ impl Runner<'_> {
             session_counts,
         };
         system.finish(run, &mut results).await;
-        results.conclude(converged.all.map(after_writes));
+        results.conclude(converged.since.map(after_writes));
         if let Some(cause) = self.divergence_cause {
-            cause.apply_to(&mut results, converged.differing as u64);
+            cause.apply_to(&mut results, converged.differing as u64, key_count as u64);
         }
         Ok(ExperimentResults { links: table.stats(), ..results })
     }
@@ -348,7 +344,6 @@ async fn prepare(
         finished: Arc::default(),
         recorder: recorder.clone(),
     };
-    plan.set_data_model(recorder.data_model());
     let loaded = preload(plan, clients, &config).await;
     config.start = Instant::now();
     recorder.measure_from(nanos(config.start + plan.workload().measured_after() - zero));

@@ -64,7 +64,7 @@ pub trait SystemUnderTest {
         on_step: &'a mut dyn FnMut(&ScenarioStep),
     ) -> LocalBoxFuture<'a, Result<(), ExperimentError>>;
 
-    /// Returns the [utilization](crate::summary::RunSummary::utilization) while the scenario was played, if it is known.
+    /// Returns the [utilization](ExperimentResults::utilization) while the scenario was played, if it is known.
     fn utilization(&self) -> Option<f64> {
         None
     }

@@ -4,7 +4,17 @@ use chinwag_fuzz_net::FaultTable;
 use tokio::time::{Instant, sleep_until};
 
 use super::divergence::ReplicaInspector;
-use crate::summary::Traffic;
+
+/// The traffic between the nodes while the measured requests were sent. It includes background work.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// The number of requests that nodes sent to each other, plus one response for each request that arrived.
+    /// Gossip datagrams and the streams of anti-entropy exchanges are not counted.
+    pub messages: u64,
+    /// The bytes of UDP payload of all packets between nodes, including QUIC's overhead. Only a simulation
+    /// counts them.
+    pub bytes: Option<u64>,
+}
 
 /// Reads the counters of the traffic between nodes.
 #[derive(Debug)]

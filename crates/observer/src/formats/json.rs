@@ -4,10 +4,10 @@ use chinwag_history::history::{DataModel, ScenarioEvent};
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::LevelMetrics;
 use chinwag_history::statistics::Proportion;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::summary::{RunSummary, SCHEMA_VERSION};
+use crate::summary::{RunSummary, SCHEMA_VERSION, upgrade};
 
 /// The summaries of several treatments, after the totals that scripts can rely on in every `summary.json`.
 #[derive(Serialize)]
@@ -61,17 +61,17 @@ pub fn json(runs: &[RunSummary]) -> String {
     serde_json::to_string_pretty(&summary).expect("every map of a summary has string keys") + "\n"
 }
 
-/// Parses the output of [`json`]. The result has at least one summary.
+/// Parses the output of [`json`], or a summary of chinwag 0.4.0. The result has at least one summary.
 ///
 /// # Errors
 /// If `text` is not such a document.
 pub fn from_json(text: &str) -> serde_json::Result<Vec<RunSummary>> {
-    #[derive(Deserialize)]
-    struct Treatments {
-        #[serde(default)]
-        treatments: Vec<RunSummary>,
-    }
-
-    let Treatments { treatments } = serde_json::from_str(text)?;
-    if treatments.is_empty() { Ok(vec![serde_json::from_str(text)?]) } else { Ok(treatments) }
+    let mut document: Value = serde_json::from_str(text)?;
+    let treatments = document.get_mut("treatments").and_then(Value::as_array_mut).map(std::mem::take);
+    let summaries = treatments.filter(|it| !it.is_empty()).unwrap_or_else(|| vec![document]);
+    let parse = |mut summary| {
+        upgrade(&mut summary);
+        serde_json::from_value(summary)
+    };
+    summaries.into_iter().map(parse).collect()
 }

@@ -3,54 +3,47 @@
 
 use chinwag_client::metrics::{Metric, MetricKind, MetricSample, prometheus_text};
 
-use super::{Measurement, Qualifier, Unit, measurements_by_treatment};
+use crate::measures::{ResultRow, Unit};
 use crate::summary::RunSummary;
 
-/// Formats the summaries in the Prometheus text exposition format. Times are in seconds. The bounds of the 95 %
-/// confidence interval are in metrics named `…_low_…` and `…_high_…`, and the sample size is in `…_n`. Values
-/// that were not measured are omitted.
+/// Formats the figures of all seeds in the Prometheus text exposition format, with the labels `treatment` and `phase`. Times
+/// are in seconds. The bounds of the 95 % confidence interval are in metrics named `…_low_…` and `…_high_…`, and the sample size
+/// is in `…_n`. Values that were not measured are omitted.
 #[must_use]
 pub fn prometheus(summaries: &[RunSummary]) -> String {
     let mut metrics = Vec::from_iter(summaries.first().map(info_metric));
-    for (treatment, measurement) in
-        measurements_by_treatment(summaries).filter(|(_, measurement)| measurement.value.is_some())
-    {
-        let (scale, unit) = match measurement.unit {
-            Unit::Ratio => (1.0, "_ratio"),
-            Unit::Milliseconds => (0.001, "_seconds"),
-            Unit::Count => (1.0, ""),
-        };
-        // Metrics of the whole run get a separate name, so that they are not summed with the per-level
-        // metrics.
-        let name = if measurement.level.is_empty() {
-            format!("run_{}", measurement.name)
-        } else {
-            measurement.name.to_owned()
-        };
-        let low = measurement.interval.map(|interval| interval.0);
-        let high = measurement.interval.and_then(|interval| interval.1);
-        let values = [
-            (unit.to_owned(), measurement.help.to_owned(), measurement.value.map(|value| value * scale)),
-            (
-                format!("_low{unit}"),
-                format!("Lower bound of the 95 % confidence interval of {name}."),
-                low.map(|bound| bound * scale),
-            ),
-            (
-                format!("_high{unit}"),
-                format!("Upper bound of the 95 % confidence interval of {name}."),
-                high.map(|bound| bound * scale),
-            ),
-            ("_n".to_owned(), format!("Sample size of {name}."), measurement.n.map(|n| n as f64)),
-        ];
-        for (suffix, help, value) in values {
-            let Some(value) = value else { continue };
-            add_sample(
-                &mut metrics,
-                format!("chinwag_experiment_{name}{suffix}"),
-                help,
-                MetricSample { labels: labels(treatment, &measurement), value },
-            );
+    for summary in summaries {
+        let treatment = ("treatment".to_owned(), summary.treatment.clone());
+        let violations =
+            MetricSample { labels: vec![treatment.clone()], value: summary.violations.len() as f64 };
+        add_sample(&mut metrics, "violations", "The violations of invariants.".to_owned(), violations);
+        let rows = summary.results.rows().take_while(|row| row.seed.is_none());
+        for ResultRow { phase, measure, figure, .. } in rows.filter(|row| row.figure.value.is_some()) {
+            let (scale, unit) = match measure.unit() {
+                Unit::Ratio => (1.0, "_ratio"),
+                Unit::Milliseconds => (0.001, "_seconds"),
+                Unit::PerRequest => (1.0, ""),
+            };
+            let name = <&str>::from(measure).trim_end_matches("_ms");
+            let bound = |side| format!("The {side} bound of the 95 % confidence interval of {name}.");
+            let uncertain = (figure.uncertain > 0).then_some(figure.uncertain as f64);
+            let values = [
+                (unit.to_owned(), measure.description().to_owned(), figure.value.map(|value| value * scale)),
+                (format!("_low{unit}"), bound("lower"), figure.low.map(|value| value * scale)),
+                (format!("_high{unit}"), bound("upper"), figure.high.map(|value| value * scale)),
+                (
+                    "_uncertain".to_owned(),
+                    format!("The further requests that may count for {name}."),
+                    uncertain,
+                ),
+                ("_n".to_owned(), format!("The sample size of {name}."), Some(figure.n as f64)),
+            ];
+            let phase = ("phase".to_owned(), phase.map_or_else(|| "all".to_owned(), |phase| phase.label()));
+            for (suffix, help, value) in values {
+                let Some(value) = value else { continue };
+                let sample = MetricSample { labels: vec![treatment.clone(), phase.clone()], value };
+                add_sample(&mut metrics, &format!("{name}{suffix}"), help, sample);
+            }
         }
     }
     prometheus_text(&metrics)
@@ -70,25 +63,10 @@ fn info_metric(summary: &RunSummary) -> Metric<f64> {
     }
 }
 
-fn labels(treatment: &str, measurement: &Measurement) -> Vec<(String, String)> {
-    let treatment = (!treatment.is_empty()).then(|| ("treatment", treatment.to_owned()));
-    let level = Some(("level", measurement.level.clone())).filter(|(_, level)| !level.is_empty());
-    let qualifier = measurement.qualifier.map(|qualifier| match qualifier {
-        Qualifier::Probability(probability) => ("probability", probability.to_string()),
-        // Prometheus reserves the label `quantile` for summaries.
-        Qualifier::Quantile(quantile) => ("percentile", (quantile * 100.0).to_string()),
-    });
-    level
-        .into_iter()
-        .chain(qualifier)
-        .chain(treatment)
-        .map(|(name, value)| (name.to_owned(), value))
-        .collect()
-}
-
 /// Adds a sample to its metric, creating the metric if needed. The format requires all samples of a metric to
 /// be adjacent.
-fn add_sample(metrics: &mut Vec<Metric<f64>>, name: String, help: String, sample: MetricSample<f64>) {
+fn add_sample(metrics: &mut Vec<Metric<f64>>, name: &str, help: String, sample: MetricSample<f64>) {
+    let name = format!("chinwag_experiment_{name}");
     match metrics.iter_mut().find(|metric| metric.name == name) {
         Some(metric) => metric.samples.push(sample),
         None => metrics.push(Metric { name, help, kind: MetricKind::Gauge, samples: vec![sample] }),

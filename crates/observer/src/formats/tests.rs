@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
-use chinwag_history::metrics::{MetricsSettings, measure};
 
 use super::{csv, hgrm, prometheus};
+use crate::experiment::ExperimentResults;
+use crate::summary::RunSummary;
 use crate::summary::tests::small_summary;
-use crate::summary::{RunDetails, RunSummary};
 
 /// Returns a summary of 1,000 gets at each of two levels. They take 1 to 1,000 ms at one level and half as
 /// long at the other.
@@ -21,8 +21,9 @@ fn thousand_gets() -> RunSummary {
         get
     };
     let history = History { operations: (0..2000).map(get).collect(), ..History::default() };
-    let metrics = measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
-    RunSummary::new(&history, metrics, RunDetails::default())
+    let compact_history = CompactHistory::from_history(&history);
+    ExperimentResults { history, compact_history, ..ExperimentResults::default() }
+        .summarize("a, b".into(), String::new())
 }
 
 fn assert_near(value: f64, expected: f64) {
@@ -30,37 +31,26 @@ fn assert_near(value: f64, expected: f64) {
 }
 
 #[test]
-fn csv_has_a_row_for_each_level_and_metric() {
-    for summary in [small_summary(), thousand_gets()] {
-        let text = csv(std::slice::from_ref(&summary));
-        let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
-        assert_eq!(
-            lines.next().unwrap(),
-            ["level", "metric", "unit", "value", "low", "high", "n", "treatment"]
-        );
-        let mut seen = BTreeSet::new();
-        for row in lines {
-            let [level, metric, unit, numbers @ .., treatment] = row.as_slice() else { panic!("{row:?}") };
-            assert_eq!(*treatment, summary.treatment);
-            assert_eq!(numbers.len(), 4, "{row:?}");
-            assert!(["ratio", "ms", "count"].contains(unit), "{row:?}");
-            assert!(seen.insert((level.to_string(), metric.to_string())), "twice: {row:?}");
-            let numbers: Vec<Option<f64>> =
-                numbers.iter().map(|field| (!field.is_empty()).then(|| field.parse().unwrap())).collect();
-            let [value, low, high, _] = numbers[..] else { panic!("{row:?}") };
-            assert!(low <= value || value.is_none(), "{row:?}");
-            assert!(high.is_none_or(|high| value <= Some(high)), "{row:?}");
-        }
-        assert!(seen.contains(&("one".to_owned(), "stale".to_owned())), "{seen:?}");
+fn csv_has_a_row_for_each_seed_and_measure() {
+    let text = csv(&[thousand_gets(), small_summary()]);
+    assert!(
+        text.starts_with(
+            "configuration,seed,phase,measure,value,low,high,count,uncertain,n,is_lower_bound\n"
+        )
+    );
+    let rows: Result<Vec<Vec<String>>, _> =
+        ::csv::Reader::from_reader(text.as_bytes()).deserialize().collect();
+    let rows = rows.unwrap();
+    assert_eq!(
+        BTreeSet::from_iter(rows.iter().map(|row| &row[..4])).len(),
+        rows.len(),
+        "a figure has two rows"
+    );
+    for expected in
+        ["\n\"a, b\",all,all,read_p99_ms,980.0,,,,0,2000,false\n", "\n,7,all,stale,0.5,,,1,0,2,false\n"]
+    {
+        assert!(text.contains(expected), "{text}");
     }
-    let text = csv(&[thousand_gets()]);
-    let row = text.lines().find(|line| line.starts_with("one,latency_reads_0.99,ms,")).unwrap();
-    let numbers: Vec<f64> = row.split(',').skip(3).take(4).map(|field| field.parse().unwrap()).collect();
-    assert_near(numbers[0], 990.0);
-    // Rank 990 of 1000, plus or minus 1.96 * sqrt(1000 * 0.99 * 0.01) = 6.2 ranks.
-    assert_near(numbers[1], 984.0);
-    assert_near(numbers[2], 997.0);
-    assert_eq!(numbers[3], 1000.0);
 }
 
 /// Parses a text exposition into samples, keyed by name and labels. Panics if the text violates the format.
@@ -95,17 +85,12 @@ fn prometheus_export_uses_base_units() {
     let samples = parse_exposition(&prometheus(&[small_summary()]));
     let info = r#"chinwag_experiment_info{scenario="<quick>start",seed="7",program="chinwag 0.0.0"}"#;
     assert_eq!(samples[info], 1.0);
-    assert_eq!(samples["chinwag_experiment_run_converged_after_seconds"], 0.8125);
-    assert_eq!(samples["chinwag_experiment_run_stale_ratio"], 0.5);
-    assert_eq!(samples[r#"chinwag_experiment_stale_n{level="one"}"#], 1.0);
-    assert!(!samples.keys().any(|name| name.contains("latency_reads")), "one operation has no quantiles");
+    assert_eq!(samples[r#"chinwag_experiment_stale_ratio{treatment="",phase="all"}"#], 0.5);
+    assert_eq!(samples[r#"chinwag_experiment_stale_n{treatment="",phase="all"}"#], 2.0);
+    assert!(!samples.keys().any(|name| name.contains("read_p50")), "two reads have no quantiles");
 
     let samples = parse_exposition(&prometheus(&[thousand_gets()]));
-    assert_near(samples[r#"chinwag_experiment_latency_reads_seconds{level="all",percentile="50"}"#], 0.25);
-    assert_near(
-        samples[r#"chinwag_experiment_latency_reads_high_seconds{level="one",percentile="99"}"#],
-        0.997,
-    );
+    assert_near(samples[r#"chinwag_experiment_read_p99_seconds{treatment="a, b",phase="all"}"#], 0.98);
 }
 
 #[test]

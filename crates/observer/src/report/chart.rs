@@ -29,7 +29,7 @@ pub(super) fn scripts() -> Markup {
     }
 }
 
-/// Renders a chart, or a placeholder if there are no rows.
+/// Renders a chart, or nothing if there are no rows.
 ///
 /// `name` describes the chart to screen readers and names the exported files. Each row is a JSON array with
 /// one value per column, and `null` for an unknown value. The column names are the fields of `spec`, the
@@ -43,7 +43,7 @@ pub(super) fn chart(
 ) -> Markup {
     let rows: Vec<Value> = rows.into_iter().collect();
     if rows.is_empty() {
-        return html! { p.nothing { "There is no data for this chart." } };
+        return Markup::default();
     }
     exportable(
         name,
@@ -129,6 +129,15 @@ pub(super) fn interval_band(y: &Value, low: &str, high: &str) -> Value {
         "transform": [{ "calculate": format!("isValid(datum['{high}']) ? datum['{low}'] : null"), "as": "band" }],
         "mark": { "type": "area", "opacity": 0.12, "clip": true, "tooltip": null },
         "encoding": { "y": merged(y.clone(), json!({ "field": "band" })), "y2": { "field": high } },
+    })
+}
+
+/// Returns the part of a chart that lets the reader select one of the `options` of `column`, in a menu called `name`.
+pub(super) fn menu(name: &str, column: &str, options: &[impl AsRef<str>], selected: &str) -> Value {
+    let options = Vec::from_iter(options.iter().map(AsRef::as_ref));
+    json!({
+        "params": [{ "name": "slice", "value": selected, "bind": { "input": "select", "options": options, "name": name } }],
+        "transform": [{ "filter": format!("datum['{column}'] === slice") }],
     })
 }
 

@@ -1,19 +1,14 @@
 //! The comparison page: the results of several runs or treatments side by side, and their differences.
 
-use chinwag_history::text::UNCERTAIN_NOTE;
 use maud::{Markup, Render, html};
-use serde_json::json;
 
-use super::chart::{categories, chart, linear, merged, percentage};
-use super::page::{Page, Section, figure, table, titled_figure, typeset};
+use super::page::{Page, Section, figure, table, typeset};
 use super::regions::regions_section;
 use super::timeline::Timeline;
-use super::{Series, distributions, over_time};
-use crate::compare::{
-    ComparedMetric, ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, display_setting,
-};
+use super::{Series, distributions, over_time, phases, reproduce};
+use crate::compare::{ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, display_setting};
 use crate::conditions::describe_runs;
-use crate::overview::{describe_seeds, fault_notes, pooled_rows, trade_off};
+use crate::overview::{self, describe_seeds, fault_notes, side_by_side, uncertainty_notes};
 use crate::regions::RegionTable;
 use crate::summary::RunSummary;
 
@@ -23,6 +18,7 @@ pub fn comparison_report(title: &str, comparison: &Comparison) -> String {
     let mut sections: Vec<Section> = comparison.groups.iter().flat_map(group_sections).collect();
     let notes = html! { @for note in comparison.notes() { p { (with_code_spans(&note)) } } };
     sections.push(Section::new("How to read the differences", notes));
+    sections.push(reproduce::definitions());
 
     let summaries = || comparison.groups.iter().flat_map(|group| &group.runs).map(|run| &run.summary);
     let first = summaries().next();
@@ -30,7 +26,7 @@ pub fn comparison_report(title: &str, comparison: &Comparison) -> String {
         .and_then(describe_seeds)
         .filter(|seeds| summaries().all(|summary| describe_seeds(summary).as_ref() == Some(seeds)));
     let seeds = seeds.map(|seeds| format!(" · {seeds}")).unwrap_or_default();
-    let runs: usize = summaries().map(|summary| summary.over_seeds().runs.len()).sum();
+    let runs: usize = summaries().map(|summary| summary.results.seeds.len()).sum();
     let page = Page {
         kind: "Comparison",
         title,
@@ -54,17 +50,24 @@ fn with_code_spans(text: &str) -> Markup {
 
 fn group_sections(group: &ComparisonGroup) -> Vec<Section> {
     let series: Vec<Series<'_>> = group.runs.iter().flat_map(series_of).collect();
+    let over_time = Some(timelines(&group.runs, &series)).filter(|body| !body.0.is_empty());
     let sections = [
-        ("Results", html! { (conclusion(group)) (results(group)) }),
-        ("Over time", timelines(&group.runs, &series)),
-        ("Latency", distributions::latency_figures(&series)),
-        ("Differences", differences(group)),
-        ("Settings that differ", settings(group)),
+        Some(Section::new("Results", html! { (conclusion(group)) (results(group)) })),
+        over_time.map(|body| Section::new("Over time", body)),
+        distributions::latency_section(&series),
+        Some(Section::new("Differences", differences(group))),
+        Some(Section::new("Settings that differ", settings(group))),
+        regions_section(
+            "Regions",
+            RegionTable::clients(group.runs.iter().map(|run| (run.label.as_str(), &run.summary))),
+        ),
     ];
     let suffix = group.treatment.as_ref().map(|name| format!(": {name}")).unwrap_or_default();
-    let by_region = RegionTable::clients(group.runs.iter().map(|run| (run.label.as_str(), &run.summary)));
-    let sections = sections.map(|(title, body)| Section::new(&format!("{title}{suffix}"), body));
-    sections.into_iter().chain(regions_section(&format!("Regions{suffix}"), by_region)).collect()
+    sections
+        .into_iter()
+        .flatten()
+        .map(|section| Section { title: section.title + &suffix, ..section })
+        .collect()
 }
 
 /// Returns the run's series, named after the run. A run that mixes consistency levels has one per level.
@@ -77,51 +80,36 @@ fn series_of(run: &ComparedRun) -> Vec<Series<'_>> {
     series
 }
 
-/// Renders a table with one column per run, whose headers link to the runs' reports.
-fn table_by_run(
-    runs: &[ComparedRun],
-    rows: impl IntoIterator<Item = (impl Render, Vec<impl Render>)>,
-) -> Markup {
+/// Returns the header of each run's column, which links to the run's report.
+fn headers(runs: &[ComparedRun]) -> Vec<Markup> {
     let header = |run: &ComparedRun| match &run.link {
         Some(link) => html! { a href=(link) { (run.label) } },
         None => run.label.render(),
     };
-    table("", &Vec::from_iter(runs.iter().map(header)), rows)
+    runs.iter().map(header).collect()
 }
 
 /// Renders the trade-off between the treatments of one experiment, or else the results of the tests.
 fn conclusion(group @ ComparisonGroup { runs, .. }: &ComparisonGroup) -> Markup {
     let treatments: Option<Vec<RunSummary>> =
         runs.iter().map(|run| (run.label == run.summary.treatment).then(|| run.summary.clone())).collect();
-    let text = treatments.and_then(|treatments| trade_off(&treatments));
+    let text = treatments.map(|treatments| overview::conclusion(&treatments)).filter(|text| !text.is_empty());
     let paragraphs = text.map_or_else(|| group.findings().collect(), |text| vec![text]);
     html! { @for text in paragraphs { p.conclusion { (with_code_spans(&text)) } } }
 }
 
 fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
-    let figures = [
-        (ComparedMetric::StaleRate, "Stale reads", " missed a write that had already been acknowledged."),
-        (ComparedMetric::FailureRate, "Failed requests", " were rejected, or got no response in time."),
-        (ComparedMetric::ReadP50Ms, "Read latency", " is the median response time of reads."),
-    ];
     let summaries = Vec::from_iter(runs.iter().map(|run| run.summary.clone()));
-    let rows = pooled_rows(&summaries)
-        .into_iter()
-        .map(|(name, cells)| (name, cells.iter().map(|cell| typeset(cell)).collect()));
-    let has_links = runs.iter().any(|run| run.link.is_some());
     html! {
         @for warning in warnings { p.broken { (warning) } }
-        div.trio {
-            @for (metric, subject, rest) in figures { (titled_figure(subject, rest, bars(runs, metric))) }
-        }
-        (table_by_run(runs, rows))
+        (phases::phase_chart(&Vec::from_iter(runs.iter().map(|run| (run.label.as_str(), &run.summary.results)))))
+        (phases::results_table(&headers(runs), &side_by_side(&summaries)))
         p.note {
-            "Latencies are response times, and ≥ marks a lower bound."
-            @if summaries.iter().any(|run| run.over_seeds().stale.uncertain > 0) { " " (UNCERTAIN_NOTE) }
-            @if runs.iter().any(|run| run.summary.repetitions.is_some()) {
-                " These results and the differences cover all seeds. The other sections show the first seed."
+            @for note in uncertainty_notes(&summaries) { (note) " " }
+            @if summaries.iter().any(RunSummary::is_repeated) {
+                "These results and the differences cover all seeds. The other sections show the first seed. "
             }
-            @if has_links { " Each column heading links to the full report of its run." }
+            @if runs.iter().any(|run| run.link.is_some()) { "Each column heading links to the report of its run." }
         }
         @for run in runs {
             @if let Some(unconverged) = run.summary.describe_unconverged() { p { (run.label) ": " (unconverged) "." } }
@@ -129,39 +117,6 @@ fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
         @for note in fault_notes(&summaries) { p.note { (note) } }
         p.note { (describe_runs(&summaries)) }
     }
-}
-
-/// Draws one bar per run, below a label with the run's name and value.
-fn bars(runs: &[ComparedRun], metric: ComparedMetric) -> Markup {
-    let column = format!("{} ({})", metric.name(), if metric.is_rate() { "%" } else { "ms" });
-    let value = |run: &ComparedRun| {
-        metric.value(&run.summary).map(|value| if metric.is_rate() { percentage(value) } else { value })
-    };
-    let end = runs.iter().filter_map(value).filter(|value| *value > 0.0).reduce(f64::max).unwrap_or(1.0);
-    let labels: Vec<&str> = runs.iter().map(|run| &*run.label).collect();
-    let text = |column: &str, mark| {
-        let mark = merged(json!({ "type": "text", "dy": -10, "fontSize": 13 }), mark);
-        json!({ "mark": mark, "encoding": { "text": { "field": column } } })
-    };
-    let axis =
-        json!({ "scale": { "domain": [0, end], "nice": true }, "axis": { "grid": false, "tickCount": 4 } });
-    let spec = json!({
-        "height": runs.len() * 44,
-        "encoding": { "y": { "field": "run", "scale": { "domain": labels }, "axis": null } },
-        "layer": [
-            {
-                "mark": { "type": "bar", "height": 14, "yOffset": 7 },
-                "encoding": {
-                    "x": merged(linear(&column, &column), axis),
-                    "color": merged(categories("run", &labels), json!({ "legend": null })),
-                },
-            },
-            text("run", json!({ "x": 0, "align": "left", "limit": { "expr": "chartWidth - 80" } })),
-            text("label", json!({ "x": "width", "align": "right", "fontWeight": "bold" })),
-        ],
-    });
-    let rows = runs.iter().map(|run| json!([run.label, value(run), metric.cell(&run.summary)]));
-    chart(&format!("{} by run", metric.name()), &["run", &column, "label"], rows, spec)
 }
 
 fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> Markup {
@@ -195,7 +150,7 @@ fn differences(group: &ComparisonGroup) -> Markup {
                 DifferenceVerdict::Lower | DifferenceVerdict::Higher => html! { b { (verdict) } },
                 _ => verdict.render(),
             };
-            (difference.metric.name(), vec![html! { (size) small { (interval) } }, verdict])
+            (difference.name(run), vec![html! { (size) small { (interval) } }, verdict])
         });
         let caption = html! { b { (run.label) } " compared with " b { (baseline.label) } };
         figure(caption, table("", &["difference", "significant"], rows))
@@ -212,5 +167,5 @@ fn settings(group: &ComparisonGroup) -> Markup {
     }
     let rows =
         group.settings.iter().map(|(path, values)| (path, values.iter().map(display_setting).collect()));
-    table_by_run(&group.runs, rows)
+    table("", &headers(&group.runs), rows)
 }

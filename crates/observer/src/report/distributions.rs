@@ -1,4 +1,4 @@
-//! Charts of distributions: t-visibility, latency percentiles, missed writes, siblings and convergence time.
+//! Charts of distributions: t-visibility and latency percentiles.
 
 use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies};
 use chinwag_history::statistics::Rate;
@@ -7,24 +7,7 @@ use serde_json::json;
 
 use super::Series;
 use super::chart::{chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage};
-use super::page::titled_figure;
-use crate::summary::Convergence;
-
-/// Draws the share of converged keys against the time since writes stopped.
-pub(super) fn convergence(convergence: &Convergence) -> Markup {
-    let columns @ [time, share, _] = ["time since writes stopped (ms)", "converged keys (%)", "keys"];
-    let rows = convergence.steps.iter().map(|step| {
-        json!([step.after_ms, percentage(step.converged as f64 / convergence.keys as f64), step.converged])
-    });
-    let spec = json!({
-        "mark": { "type": "line", "interpolate": "step-after", "point": true },
-        "encoding": {
-            "x": merged(linear(time, time), json!({ "scale": { "zero": true } })),
-            "y": merged(linear(share, share), json!({ "scale": { "domain": [0, 100] } })),
-        },
-    });
-    chart("convergence", &columns, rows, spec)
-}
+use super::page::{Section, titled_figure};
 
 /// Draws measured freshness as points, and a `model` of it as a line. `points_of` returns the time since the
 /// last write in milliseconds, the measured rate of fresh reads, and the model's fraction.
@@ -73,13 +56,16 @@ pub(super) fn freshness(
 }
 
 /// Returns the two measures of latency with their names.
-pub(super) fn latency_measures(metrics: &LevelMetrics) -> [(&'static str, &OperationLatencies); 2] {
+fn latency_measures(metrics: &LevelMetrics) -> [(&'static str, &OperationLatencies); 2] {
     [("response time", &metrics.latency), ("service time", &metrics.service_time)]
 }
 
-/// Renders the latency percentiles of reads and of writes, on the same scales.
-pub(super) fn latency_figures(series: &[Series<'_>]) -> Markup {
-    html! {
+/// Renders the latency percentiles of reads and of writes, on the same scales. Returns `None` if there are too few requests.
+pub(super) fn latency_section(series: &[Series<'_>]) -> Option<Section> {
+    let reads = titled_figure("Reads", "", percentiles("read latency", series, |latency| &latency.reads));
+    let writes = titled_figure("Writes", "", percentiles("write latency", series, |latency| &latency.writes));
+    let has_charts = !reads.0.is_empty() || !writes.0.is_empty();
+    let body = html! {
         p {
             em { "Response time" }
             " starts when a request is scheduled, so it includes any wait in the load generator. "
@@ -88,11 +74,9 @@ pub(super) fn latency_figures(series: &[Series<'_>]) -> Markup {
              unknown outcome counts until its error or timeout. The shading is the 95 % confidence interval \
              for independent requests."
         }
-        div.pair {
-            (titled_figure("Reads", "", percentiles("read latency", series, |latency| &latency.reads)))
-            (titled_figure("Writes", "", percentiles("write latency", series, |latency| &latency.writes)))
-        }
-    }
+        div.pair { (reads) (writes) }
+    };
+    has_charts.then(|| Section::new("Latency", body))
 }
 
 /// Draws latency by percentile, on an axis that gives each additional nine the same width.
@@ -134,29 +118,6 @@ fn percentiles(
             "detail": { "field": "measure" },
         },
         "layer": [interval_band(&y, low, high), merged(hoverable_line(), json!({ "encoding": { "strokeDash": dash } }))],
-    });
-    chart(name, &columns, rows, spec)
-}
-
-/// Draws the share of reads for each count from 0. `name` says what is counted.
-pub(super) fn read_shares(
-    name: &str,
-    series: &[Series<'_>],
-    shares_of: fn(&LevelMetrics) -> Vec<f64>,
-) -> Markup {
-    let columns @ [.., share] = ["series", name, "reads (%)"];
-    let shares = |series: &Series<'_>| shares_of(series.metrics).into_iter().map(percentage);
-    let rows = series.iter().flat_map(|series| {
-        shares(series).enumerate().map(|(count, share)| json!([series.name, count, share]))
-    });
-    let spec = json!({
-        "encoding": {
-            "x": { "field": name, "type": "ordinal", "axis": { "labelAngle": 0, "labelOverlap": true } },
-            "xOffset": { "field": "series" },
-            "y": fitted(share, share, series.iter().flat_map(shares)),
-            "color": Series::color_of(series, |level| level.reads > 0),
-        },
-        "mark": { "type": "circle", "size": 45, "opacity": 1 },
     });
     chart(name, &columns, rows, spec)
 }

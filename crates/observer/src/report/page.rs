@@ -92,9 +92,9 @@ impl Render for Section {
     }
 }
 
-/// Renders a figure with its caption above it.
-pub(super) fn figure(caption: impl Render, content: impl Render) -> Markup {
-    html! { figure { figcaption { (caption) } (content) } }
+/// Renders a figure with its caption above it, or nothing if there is no content.
+pub(super) fn figure(caption: impl Render, content: Markup) -> Markup {
+    html! { @if !content.0.is_empty() { figure { figcaption { (caption) } (content) } } }
 }
 
 /// Renders a figure whose caption begins with `subject` in bold type, and continues with `rest`.
@@ -125,11 +125,6 @@ pub(super) fn table(
             }
         }
     }
-}
-
-/// Renders highlighted numbers, each with a label.
-pub(super) fn cards(cards: impl Iterator<Item = (String, impl Render)>) -> Markup {
-    html! { dl.cards { @for (number, label) in cards { div { dt { (label) } dd { (number) } } } } }
 }
 
 /// Gives a cell of the plain-text table typographic symbols and non-breaking spaces.

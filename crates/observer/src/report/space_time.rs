@@ -30,19 +30,21 @@ const GAP_THRESHOLD: f64 = 1.5;
 
 /// Renders the section on the worst stale reads. Returns `None` if no read was stale.
 pub(super) fn worst_reads(reads: &[StaleReadExplanation]) -> Option<Section> {
-    if reads.is_empty() {
-        return None;
-    }
+    let (first, others) = reads.split_first()?;
     let render = |read: &StaleReadExplanation| {
         // Without spans there is nothing to draw.
         if read.replicas.iter().all(|replica| replica.write.is_none() && replica.read.is_none()) {
-            return figure(caption(read), "");
+            return html! { p { (caption(read)) } };
         }
         let svg = html! { (draw(read, 900.0, "wide")) (draw(read, 380.0, "narrow")) };
         let diagram = exportable(&format!("stale read {}", read.read.id), &spans(read), &svg);
         figure(caption(read), html! { (legend(read)) (diagram) })
     };
-    Some(Section::new("Worst stale reads", html! { @for read in reads { (render(read)) } }))
+    let body = html! {
+        (render(first))
+        @if !others.is_empty() { details { summary { "Reads with other causes" } @for read in others { (render(read)) } } }
+    };
+    Some(Section::new("Worst stale reads", body))
 }
 
 /// Returns the times of the diagram's messages for the CSV export, relative to the write's send time.

@@ -4,17 +4,17 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use chinwag_history::statistics::Rate;
-use chinwag_history::text::milliseconds;
 use maud::{Markup, Render as _, html};
 use serde_json::{Value, json};
 
-use super::chart::{categories, chart, fitted, merged, percentage};
+use super::chart::{self, categories, chart, fitted, merged, percentage};
 use super::page::{Page, Section, figure, table, typeset};
-use crate::sweep::{
-    FRESH_99, LatencyStats, SweepCondition, SweepResults, SweepRow, SweepSummary, axis_name, group_by,
-    is_choice,
-};
+use super::{phases, reproduce};
+use crate::measures::{Figure, Measure, Unit};
+use crate::sweep::{SweepCondition, SweepResults, SweepRow, SweepSummary, axis_name, group_by, is_choice};
+
+/// The most configurations that the chart of the phases can distinguish.
+const CHARTED_MAX: usize = 8;
 
 /// The number of conditions whose panels are expanded when the page opens.
 const EXPANDED_MAX: usize = 8;
@@ -22,34 +22,16 @@ const EXPANDED_MAX: usize = 8;
 /// The factor by which a figure must change along a setting, beyond its intervals, to get a chart.
 const EFFECT_RATIO_MIN: f64 = 1.25;
 
-/// A chart of one figure over a swept setting.
-struct CurveMetric {
-    title: &'static str,
-    /// The figure's name and unit.
-    column: &'static str,
-    /// Returns the figure, and the lower and the upper bound of its interval.
-    figures: fn(&SweepRow<'_>) -> [Option<f64>; 3],
-}
-
-const CURVES: [CurveMetric; 6] = [
-    CurveMetric { title: "Stale reads", column: "stale (%)", figures: |row| rate_figures(&row.point.stale) },
-    CurveMetric {
-        title: "Time until 99 % of reads are fresh",
-        column: "t-visibility (ms)",
-        figures: visibility_figures,
-    },
-    CurveMetric { title: "Age of reads, p99", column: "age (ms)", figures: age_figures },
-    CurveMetric {
-        title: "Read latency, p99",
-        column: "response time (ms)",
-        figures: |row| p99_figures(&row.point.measured.read),
-    },
-    CurveMetric {
-        title: "Write latency, p99",
-        column: "response time (ms)",
-        figures: |row| p99_figures(&row.point.measured.write),
-    },
-    CurveMetric { title: "Failed requests", column: "failed (%)", figures: |row| rate_figures(&row.failed) },
+/// The measures that are plotted over the swept settings.
+const CURVES: [Measure; 8] = [
+    Measure::Stale,
+    Measure::Lost,
+    Measure::FreshAfterMs,
+    Measure::AgeP99Ms,
+    Measure::ReadP99Ms,
+    Measure::WriteP99Ms,
+    Measure::Failed,
+    Measure::RecoveryMs,
 ];
 
 /// The metadata that a sweep's report shows next to the results.
@@ -72,7 +54,10 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
     let mut axes: Vec<usize> = (0..sweep.axes.len()).collect();
     axes.sort_by_key(|&axis| NumericAxis::of(sweep, axis).is_none());
     let configurations = html! {
-        p { (summary.legend().join(" ").replace(">=", "≥")) }
+        p {
+            (summary.legend().join(" ").replace(">=", "≥"))
+            " The change in stale reads is the difference from the row above, compared seed by seed."
+        }
         div.dense { (panels(summary)) }
     };
     let reproduction = html! {
@@ -82,16 +67,24 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
     };
     let mut sections = vec![trade_off(summary), Section::new("All configurations", configurations)];
     sections.extend(axes.into_iter().filter_map(|axis| curves(summary, axis)));
-    sections.extend([Section::new("Reproducing this sweep", reproduction), definitions()]);
+    sections.extend([Section::new("Reproducing this sweep", reproduction), reproduce::definitions()]);
+    let names = Vec::from_iter(sweep.points.iter().map(|point| sweep.name(point)));
+    let charted =
+        Vec::from_iter(names.iter().zip(&sweep.points).map(|(name, point)| (name.as_str(), &point.results)));
+    let headline = html! {
+        p.conclusion { (summary.conclusion()) }
+        @if charted.len() <= CHARTED_MAX { (phases::phase_chart(&charted)) }
+        p { (sweep.describe_conditions()) }
+    };
     let page = Page {
         kind: "Sweep",
         title: info.name,
         facts: sweep.describe_sampling(),
-        headline: Some(html! { p.conclusion { (summary.conclusion()) } p { (sweep.describe_conditions()) } }),
+        headline: Some(headline),
         sections,
         program: info.program,
         footer: html! {
-            "Each configuration is a row of " code { "results.csv" } ", in the same directory."
+            "All figures are in " code { "results.csv" } ", in the same directory."
         },
     };
     page.render().into_string()
@@ -114,7 +107,8 @@ fn trade_off(summary: &SweepSummary<'_>) -> Section {
     let body = html! {
         p {
             "Each point is one configuration, with the 95\u{a0}% interval of its stale reads. The Pareto-optimal \
-             choices are labeled where there is room, and tooltips name all points."
+             choices are labeled where there is room, and tooltips name all points. A choice is Pareto-optimal unless another \
+             is better in one measure, no worse in the other, and neither fails nor loses significantly more."
         }
         (pareto_chart(summary))
     };
@@ -129,16 +123,17 @@ fn pareto_chart(summary: &SweepSummary<'_>) -> Markup {
             .iter()
             .flat_map(|condition| condition.rows.iter().map(|row| (row, &condition.name)))
             .filter_map(|(row, condition)| {
-                Some((row, condition, row.mean_ms?.mean, estimate(&row.point.stale)?))
+                let [stale, low, high] = plotted(row, Measure::Stale);
+                Some((row, condition, row.figure(Measure::MeanMs).value?, [stale?, low?, high?]))
             })
     };
     let rows = points().map(|(row, condition, latency, [stale, low, high])| {
         let status = STATUSES[usize::from(!row.is_pareto_optimal)];
-        json!([row.name, condition, status, latency, stale, low, high, row.failed.rate.map(percentage)])
+        json!([row.name, condition, status, latency, stale, low, high, plotted(row, Measure::Failed)[0]])
     });
     let x = fitted("latency (ms)", "mean latency per request (ms)", points().map(|(.., latency, _)| latency));
     // The axis reaches down to a single stale read, so that small rates are not drawn on top of zero.
-    let resolutions = points().map(|(row, ..)| 100.0 / row.point.stale.n as f64);
+    let resolutions = points().map(|(row, ..)| 100.0 / row.figure(Measure::Stale).n as f64);
     let y = fitted("stale (%)", "stale reads (%)", points().flat_map(|(.., stale)| stale).chain(resolutions));
     let mut status = categories("status", &STATUSES);
     if !summary.has_choices {
@@ -195,36 +190,19 @@ fn pareto_chart(summary: &SweepSummary<'_>) -> Markup {
 
 /// Returns the part of a chart that lets the reader select one value of the column `other settings`.
 fn menu(options: &[String], selected: &str) -> Value {
-    json!({
-        "params": [{ "name": "slice", "value": selected, "bind": { "input": "select", "options": options, "name": "with" } }],
-        "transform": [{ "filter": "datum['other settings'] === slice" }],
-    })
+    chart::menu("with", "other settings", options, selected)
 }
 
-/// Returns a rate and the bounds of its interval in percent, or `None` without trials.
-fn estimate(rate: &Rate) -> Option<[f64; 3]> {
-    Some([rate.rate?, rate.low, rate.high].map(percentage))
-}
-
-fn p99_figures(latency: &LatencyStats) -> [Option<f64>; 3] {
-    if latency.p99_is_lower_bound { [None, latency.p99_ms, None] } else { [latency.p99_ms, None, None] }
-}
-
-fn rate_figures(rate: &Rate) -> [Option<f64>; 3] {
-    estimate(rate).map_or([None; 3], |figures| figures.map(Some))
-}
-
-/// Returns the time until 99 % of probes were fresh. An interval with only an upper bound begins at 0.
-fn visibility_figures(row: &SweepRow<'_>) -> [Option<f64>; 3] {
-    let curve = row.point.measured.visibility.as_ref();
-    let Some(reached) = curve.and_then(|curve| curve.reached.get(FRESH_99)) else { return [None; 3] };
-    [reached.t_ms, reached.low_ms.or_else(|| reached.high_ms.map(|_| 0.0)), reached.high_ms]
-}
-
-/// Returns the 99th percentile of the age of reads, except for probes, whose ages depend on their planned delays.
-fn age_figures(row: &SweepRow<'_>) -> [Option<f64>; 3] {
-    let measured = &row.point.measured;
-    if measured.visibility.is_some() { [None; 3] } else { [measured.age.p99_ms, None, None] }
+/// Returns a figure and the bounds of its interval, with rates in percent. A figure that is only a lower bound has no value.
+fn plotted(row: &SweepRow<'_>, measure: Measure) -> [Option<f64>; 3] {
+    let Figure { value, low, high, is_lower_bound, .. } = row.figure(measure);
+    match measure.unit() {
+        // The ages of probes depend on their planned delays.
+        _ if measure == Measure::AgeP99Ms && row.point.results.visibility.is_some() => [None; 3],
+        Unit::Ratio => [value, low, high].map(|fraction| fraction.map(percentage)),
+        _ if is_lower_bound => [None, value, None],
+        _ => [value, low.filter(|_| high.is_some() || value.is_none()), high],
+    }
 }
 
 /// Returns true if a line has at least three points, two of which clearly differ. The table suffices for others.
@@ -300,8 +278,8 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Option<Section> {
         sweep.label(row.point, &Vec::from_iter(fixed.iter().copied().chain(series)))
     });
     let mut metrics = Vec::from(CURVES);
-    metrics.retain(|metric| {
-        lines.iter().any(|(_, rows)| shows_an_effect(rows.iter().map(|row| (metric.figures)(row))))
+    metrics.retain(|&measure| {
+        lines.iter().any(|(_, rows)| shows_an_effect(rows.iter().map(|row| plotted(row, measure))))
     });
     if metrics.is_empty() {
         return None;
@@ -325,7 +303,10 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Option<Section> {
             .min_by_key(|(_, rows)| Reverse(rows.len()));
         base = merged(base, menu(&names(&slice), &fullest.map(|(name, _)| name).unwrap_or_default()));
     }
-    let plot = |CurveMetric { title, column, figures }| {
+    let plot = |measure: Measure| {
+        let title = measure.label();
+        let column = if measure.unit() == Unit::Ratio { "rate (%)" } else { "time (ms)" };
+        let figures = |row: &SweepRow<'_>| plotted(row, measure);
         let known = || summary.rows().flat_map(figures).flatten();
         let rows = summary.rows().map(|row| {
             let value = value(row);
@@ -359,72 +340,14 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Option<Section> {
 }
 
 fn results(summary: &SweepSummary<'_>, condition: &SweepCondition<'_>) -> Markup {
-    let rows = condition.rows.iter().map(|row| {
-        let margin =
-            row.mean_ms.and_then(|it| it.margin).map(|margin| format!(" ± {}", milliseconds(Some(margin))));
-        let mean = milliseconds(row.mean_ms.map(|it| it.mean)) + &margin.unwrap_or_default();
-        let increase = row.increase.map_or_else(|| "-".to_owned(), |it| it.to_string());
-        (
-            row.marked_name(),
-            summary.cells(row).iter().chain([&mean, &increase]).map(|cell| typeset(cell)).collect(),
-        )
-    });
-    let read_rows = condition
-        .rows
-        .iter()
-        .map(|row| (row.marked_name(), summary.read_cells(row).iter().map(|cell| typeset(cell)).collect()));
-    html! {
-        (table("", &[&summary.headings()[..], &["mean latency", "change in stale reads"]].concat(), rows))
-        (table("", &summary.read_headings(), read_rows))
+    let mut tables = summary.tables(condition);
+    let (headings, rows) = &mut tables[0];
+    headings.push("change in stale reads (pp)".to_owned());
+    for (row, cells) in rows {
+        cells.push(row.increase.map_or_else(|| "-".to_owned(), |it| it.to_string()));
     }
-}
-
-fn definitions() -> Section {
-    let terms = [
-        (
-            "Stale read",
-            "A successful read that missed a write which was acknowledged before the read was sent.",
-        ),
-        (
-            "Fresh after (t-visibility)",
-            "The time after a write's acknowledgment from which the given share of reads see that write. Only \
-             probes measure this time.",
-        ),
-        (
-            "Age",
-            "The time from the acknowledgment of the oldest missed write to the read. A fresh read has the age 0.",
-        ),
-        (
-            "Failed request",
-            "A read or write that was rejected or timed out. A failed read is neither stale nor fresh.",
-        ),
-        (
-            "Unsent",
-            "Operations that were still waiting for their client when a run ended. No other figure includes them.",
-        ),
-        (
-            "Latency",
-            "Response time counts from the scheduled send time, so it includes the wait for the client's earlier requests. \
-             Service time counts from the actual send time. Both include timeouts, and exclude rejected requests.",
-        ),
-        (
-            "Pareto-optimal (*)",
-            "No other choice under the same condition beats this choice. One choice beats another if it is \
-             better in stale reads or in latency, is no worse in the other measure, and does not fail \
-             significantly more requests. Choices whose intervals overlap may change places with more seeds.",
-        ),
-        (
-            "Intervals",
-            "All intervals have 95\u{a0}% confidence. For a rate, two intervals are computed, and the wider \
-             one is shown: the Wilson interval, which treats requests as independent, and the Student's t \
-             interval, which treats each seed as one sample. In a sweep with a precision, the interval of \
-             stale reads has the requested width, or is wider if the precision was not reached.",
-        ),
-        (
-            "Change in stale reads",
-            "The difference from the row above in percentage points, compared seed by seed.",
-        ),
-    ];
-    let body = html! { dl.terms { @for (term, meaning) in terms { dt { (term) } dd { (meaning) } } } };
-    Section::new("Definitions", body)
+    let typeset_row = |(row, cells): (&SweepRow<'_>, Vec<String>)| {
+        (row.marked_name(), Vec::from_iter(cells.iter().map(|cell| typeset(cell))))
+    };
+    html! { @for (headings, rows) in tables { (table("", &headings, rows.into_iter().map(typeset_row))) } }
 }

@@ -1,21 +1,21 @@
 //! Tests that the report is self-contained and well formed, and that it escapes all text from the run.
 
-use chinwag_history::compact::CompactHistory;
 use chinwag_history::explain::worst_stale_reads;
 use chinwag_history::history::{
     ConsistencyLevel, History, Operation, OperationKind, OperationOutcome, ReplicaSpan, ScenarioEvent,
 };
 use chinwag_history::invariants::{Invariant, InvariantViolation};
-use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_protocol::THEME_CSS;
 use serde_json::{Value, json};
 
 use super::chart::{fitted, scripts};
 use super::{comparison_report, group_digits, report};
 use crate::compare::{ComparedRun, Comparison};
+use crate::experiment::ExperimentResults;
+use crate::measures::Measure;
 use crate::overview::overview;
-use crate::summary::tests::small_summary;
-use crate::summary::{Convergence, Divergence, FaultKind, FaultPeriod, Repetition, RunDetails, RunSummary};
+use crate::summary::tests::{small_results, small_summary};
+use crate::summary::{Divergence, FaultKind, FaultPeriod, RepeatedRun, RunSummary};
 
 /// HTML elements that have no end tag.
 const VOID: [&str; 1] = ["meta"];
@@ -56,7 +56,7 @@ fn chart(page: &str, name: &str) -> Value {
 fn report_is_well_formed_and_lists_its_sections() {
     let page = markup(&report(&small_summary()));
     tags(&page);
-    for expected in ["50.0 % of reads were stale", "1 of 2 answered reads", "seed 7", "812 ms"] {
+    for expected in ["50.0 % of reads were stale", "50.0\u{a0}%\u{a0}of\u{a0}2", "seed 7"] {
         assert!(page.contains(expected), "{expected}");
     }
     let values_after =
@@ -81,7 +81,7 @@ fn comparison_page_escapes_labels_and_accepts_any_number_of_runs() {
         link: Some("a\"b".to_owned()),
     };
     for count in 0..3 {
-        let page = markup(&comparison_report("<img>", &Comparison::new(vec![run.clone(); count])));
+        let page = markup(&comparison_report("<img>", &Comparison::new(vec![run.clone(); count], &[])));
         assert!(!tags(&page).contains(&"img".to_owned()));
         assert_eq!(page.contains("href=\"a&quot;b\""), count > 0);
     }
@@ -89,14 +89,13 @@ fn comparison_page_escapes_labels_and_accepts_any_number_of_runs() {
 
 #[test]
 fn comparison_page_shows_the_pooled_figures_of_the_terminal() {
-    let mut summary = small_summary();
-    let mut seeds = summary.over_seeds();
-    seeds.runs.push(Repetition { seed: Some(8), ..seeds.runs[0].clone() });
-    seeds.writes.p99_ms = Some(123.0);
-    summary.repetitions = Some(seeds);
+    let mut repeated = RepeatedRun::default();
+    [7, 8].into_iter().for_each(|seed| repeated.add(&small_results(seed)));
+    let mut summary = repeated.finish().unwrap();
+    summary.results.all_seeds.whole_run.get_mut(&Measure::WriteP99Ms).unwrap().value = Some(123.0);
     let runs =
         ["a", "b"].map(|label| ComparedRun { label: label.to_owned(), summary: summary.clone(), link: None });
-    let page = markup(&comparison_report("", &Comparison::new(runs.into())));
+    let page = markup(&comparison_report("", &Comparison::new(runs.into(), &[])));
     assert!(page.contains("4 runs · seeds 7 to 8"), "{page}");
     for output in [page.replace('\u{a0}', " "), overview(&[summary])] {
         assert!(output.contains("123 ms"), "{output}");
@@ -177,21 +176,22 @@ fn divergence_plot_marks_exchanges() {
 }
 
 #[test]
-fn keys_that_never_converged_are_counted() {
-    let page = report(&small_summary());
-    assert!(page.contains("3 of 8 keys converged"));
-    let page = report(&RunSummary { convergence: Convergence::default(), ..small_summary() });
-    assert!(!page.contains("keys converged"));
+fn report_begins_with_the_chart_of_the_phases() {
+    let page = markup(&report(&small_summary()));
+    assert_eq!(
+        page.split("aria-label=\"").nth(2).and_then(|rest| rest.split('"').next()),
+        Some("rates by phase")
+    );
+    let rows = &chart(&page, "rates by phase")["rows"];
+    assert_eq!(rows[0], json!(["stale reads", "whole run", "", 50.0, 9.453_121, 90.546_879, 1, 2]));
 }
 
 #[test]
-fn a_run_without_operations_has_a_page() {
-    let history = History::default();
-    let metrics = measure(&CompactHistory::from_history(&history), &MetricsSettings::default());
-    let page = report(&RunSummary::new(&history, metrics, RunDetails::default()));
+fn run_without_operations_has_a_page_without_charts() {
+    let page = report(&ExperimentResults::default().summarize(String::new(), String::new()));
     let page = markup(&page);
     tags(&page);
-    assert!(page.contains("No read was answered") && page.contains("The scenario has no steps."));
+    assert!(page.contains("No read was answered") && !page.contains("<figure>"));
     assert!(
         !page.contains("NaN") && !page.split(|it: char| !it.is_alphabetic()).any(|word| word == "inf"),
         "{page}"
@@ -202,15 +202,6 @@ fn a_run_without_operations_has_a_page() {
 fn digits_are_grouped_by_thousands() {
     let numbers = [0, 12, 123, 1234, 1_234_567].map(group_digits);
     assert_eq!(numbers, ["0", "12", "123", "1\u{202f}234", "1\u{202f}234\u{202f}567"]);
-}
-
-#[test]
-fn heat_maps_have_a_row_per_node() {
-    let page = report(&small_summary());
-    let rows = &chart(&page, "stale reads (%) by coordinator")["rows"];
-    assert_eq!(*rows, json!([["replica0", 0.01, 0.02, 0.0], ["replica0", 0.02, 0.03, 100.0]]));
-    let page = report(&RunSummary { nodes: Vec::new(), ..small_summary() });
-    assert!(!page.contains("Coordinators"), "an older summary has none");
 }
 
 /// Returns a history in which put 1, coordinated by `a`, reaches `b` but not `c`, and get 2 is answered by

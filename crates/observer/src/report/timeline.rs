@@ -7,14 +7,10 @@ use chinwag_history::statistics::Proportion;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
+use super::Series;
 use super::chart::{categories, chart, hoverable_line, linear, merged, percentage};
 use super::page::titled_figure;
-use super::{MAX_LISTED, Series};
 use crate::summary::{FaultKind, FaultPeriod, RunSummary};
-
-/// The colors of the lowest and the highest value in a heat map. They differ only in opacity, so that high values
-/// stand out on a light and on a dark page.
-const HEAT_COLORS: [&str; 2] = ["rgba(20, 125, 205, 0.14)", "rgba(20, 125, 205, 1)"];
 
 /// The column with the time. For a time bucket, the time is its middle.
 const TIME: &str = "time (s)";
@@ -57,6 +53,9 @@ impl Timeline {
     }
 
     fn rates(&self, name: &str, series: &[Series<'_>], rate_of: fn(&TimelineBucket) -> Proportion) -> Markup {
+        if buckets(series).all(|(.., bucket)| rate_of(bucket).count == 0) {
+            return Markup::default();
+        }
         let column = format!("{name} (%)");
         let rows = buckets(series).map(|(name, time, bucket)| {
             let Proportion { rate, count, n, .. } = rate_of(bucket);
@@ -104,40 +103,6 @@ impl Timeline {
         )
     }
 
-    /// Draws a heat map with one row per coordinator. The last of the legend's `ticks` has the darkest shade.
-    pub(super) fn heat_map(
-        &self,
-        summary: &RunSummary,
-        column: &str,
-        ticks: [u32; 4],
-        value_of: fn(&TimelineBucket) -> Option<f64>,
-    ) -> Markup {
-        let nodes = summary.nodes.iter().take(MAX_LISTED);
-        let names: Vec<&str> = nodes.clone().map(|node| &*node.node).collect();
-        let rows = nodes.flat_map(|node| {
-            node.timeline.iter().filter_map(|bucket| {
-                let end_ms = (bucket.at_ms + summary.bucket_ms).min(self.end_ms);
-                Some(json!([node.node, bucket.at_ms / 1e3, end_ms / 1e3, value_of(bucket)?]))
-            })
-        });
-        let cells = json!({
-            "mark": "rect",
-            "encoding": {
-                "x": self.axis("from (s)"),
-                "x2": { "field": "to (s)" },
-                "y": { "field": "node", "title": null, "scale": { "domain": names, "paddingInner": 0.1 } },
-                "color": {
-                    "field": column,
-                    "type": "quantitative",
-                    "scale": { "type": "symlog", "domain": [0, ticks[3]], "clamp": true, "range": HEAT_COLORS },
-                    "legend": { "title": column, "titleLimit": 260, "values": ticks, "format": "~r" },
-                },
-            },
-        });
-        let spec = json!({ "height": names.len() * 20, "layer": self.fault_layers(0.0).chain([cells]).collect::<Value>() });
-        chart(&format!("{column} by coordinator"), &["node", "from (s)", "to (s)", column], rows, spec)
-    }
-
     fn axis(&self, column: &str) -> Value {
         let axis = json!({ "scale": { "domain": [self.start_ms / 1e3, self.end_ms / 1e3], "nice": false }, "axis": { "grid": false } });
         merged(linear(column, "time since the start (s)"), axis)
@@ -146,12 +111,12 @@ impl Timeline {
     /// Puts a view on the time axis, in front of the fault bands.
     fn with_faults(&self, view: Value) -> Value {
         let view = merged(view, json!({ "encoding": { "x": self.axis(TIME) } }));
-        json!({ "layer": self.fault_layers(0.13).chain([view]).collect::<Value>() })
+        json!({ "layer": self.fault_layers().chain([view]).collect::<Value>() })
     }
 
     /// Returns a layer for each kind of fault: a labelled lane above the plot, so that simultaneous faults stay
-    /// distinct. Crashes and network partitions also shade the plot with the given `opacity`.
-    fn fault_layers(&self, opacity: f64) -> impl Iterator<Item = Value> {
+    /// distinct. Crashes and network partitions also shade the plot.
+    fn fault_layers(&self) -> impl Iterator<Item = Value> {
         let kinds: BTreeSet<FaultKind> = self.faults.iter().map(|fault| fault.kind).collect();
         let (labels, colors): (Vec<_>, Vec<_>) = kinds.iter().copied().map(label_and_color).unzip();
         let style = json!({ "scale": { "range": colors }, "legend": { "symbolType": "square", "symbolOpacity": 0.45 } });
@@ -174,7 +139,7 @@ impl Timeline {
                 "data": { "values": periods.collect::<Value>() },
                 "encoding": { "x": self.axis("from (s)") },
                 "layer": [
-                    band(json!({ "type": "rect", "opacity": if is_shaded { opacity } else { 0.0 }, "tooltip": null })),
+                    band(json!({ "type": "rect", "opacity": if is_shaded { 0.13 } else { 0.0 }, "tooltip": null })),
                     band(json!({ "type": "rect", "opacity": 0.45, "y": top, "y2": top + LANE_HEIGHT - 2 })),
                     { "mark": { "type": "text", "text": text, "align": "left", "dx": 4, "y": top + LANE_HEIGHT / 2 } },
                 ],

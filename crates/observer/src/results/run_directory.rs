@@ -1,6 +1,6 @@
 //! Writes the result files of a run.
 //!
-//! Each treatment has an experiment file, a history, a summary and a report. With several treatments, these
+//! Each treatment has an experiment file, a history, a table of results, a summary and a report. With several treatments, these
 //! files are in one subdirectory per treatment, and the run's own summary and report cover all treatments.
 
 use std::fs;
@@ -14,12 +14,13 @@ use super::files::ResultFileError;
 use super::runs::RunFile;
 use crate::compare::{ComparedRun, Comparison};
 use crate::experiment::HistoryStorage;
-use crate::formats::json;
+use crate::formats::{csv, json};
 use crate::report::{comparison_report, report};
 use crate::spec::ExperimentSpec;
 use crate::summary::RunSummary;
 
 const REPORT_FILE: &str = "report.html";
+const TABLE_FILE: &str = "results.csv";
 
 /// The directory for one run's results. Dropping it deletes the files of the treatments that did not finish.
 #[derive(Debug)]
@@ -136,12 +137,16 @@ pub fn report_page(summaries: &[RunSummary]) -> String {
         link: Some(format!("./{}/{REPORT_FILE}", summary.treatment)),
         summary: summary.clone(),
     });
-    comparison_report(title, &Comparison::new(runs.collect()))
+    comparison_report(title, &Comparison::new(runs.collect(), &[]))
 }
 
 /// Writes the summary last, because readers take a directory with a summary as complete.
 fn write_results(directory: &Path, summaries: &[RunSummary]) -> Result<(), ResultFileError> {
-    for (name, text) in [(REPORT_FILE, report_page(summaries)), (RunFile::Summary.name(), json(summaries))] {
+    for (name, text) in [
+        (REPORT_FILE, report_page(summaries)),
+        (TABLE_FILE, csv(summaries)),
+        (RunFile::Summary.name(), json(summaries)),
+    ] {
         let path = directory.join(name);
         fs::write(&path, text).map_err(write_error(&path))?;
     }

@@ -6,7 +6,7 @@ use std::{fs, io};
 use serde::Deserialize;
 
 use crate::formats::from_json;
-use crate::summary::{RunSummary, SCHEMA_VERSION};
+use crate::summary::{OLDEST_SCHEMA_VERSION, RunSummary, SCHEMA_VERSION};
 
 /// The default directory for the results of runs. As an argument, it means the latest run in that directory.
 pub const DEFAULT_RUNS_DIRECTORY: &str = "chinwag-out";
@@ -69,7 +69,9 @@ pub enum ReadSummaryError {
         source: serde_json::Error,
     },
     /// Another version of chinwag wrote the file.
-    #[error("{path} has schema version {version}, but this chinwag reads only version {SCHEMA_VERSION}")]
+    #[error(
+        "{path} has schema version {version}, but this chinwag reads only the versions {OLDEST_SCHEMA_VERSION} to {SCHEMA_VERSION}"
+    )]
     Version {
         /// The file.
         path: String,
@@ -115,7 +117,7 @@ pub fn parse_summaries(file: &Path, input: impl io::Read) -> Result<Vec<RunSumma
     let malformed = |source| ReadSummaryError::Malformed { path: path.clone(), source };
     // The version comes first, because other versions have other fields.
     let Header { schema_version: version } = serde_json::from_str(&text).map_err(malformed)?;
-    if version != SCHEMA_VERSION {
+    if !(OLDEST_SCHEMA_VERSION..=SCHEMA_VERSION).contains(&version) {
         return Err(ReadSummaryError::Version { path, version });
     }
     from_json(&text).map_err(malformed)
@@ -234,6 +236,9 @@ mod tests {
     fn older_summary_is_rejected_by_its_version() {
         let text = r#"{ "schema_version": 1, "errors": 0 }"#;
         let error = parse_summaries(Path::new("old"), text.as_bytes()).unwrap_err();
-        assert_eq!(error.to_string(), "old has schema version 1, but this chinwag reads only version 3");
+        assert_eq!(
+            error.to_string(),
+            "old has schema version 1, but this chinwag reads only the versions 3 to 4"
+        );
     }
 }

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use chinwag_history::invariants::{Invariant, InvariantViolation};
-use chinwag_history::metrics::{MetricsSettings, lost_to_skew, measure};
+use chinwag_history::metrics::{MetricsSettings, measure};
 use serde::{Deserialize, Serialize};
 
-use crate::experiment::{ExperimentResults, nanos};
+use crate::experiment::ExperimentResults;
 use crate::summary::{RepairTotals, RunDetails, RunSummary};
 
 /// A run that violated an invariant or panicked. It is displayed as two complete lines.
@@ -44,6 +44,14 @@ impl ExperimentResults {
     /// Builds the summary of a run. `command` is the command line that repeats the run.
     #[must_use]
     pub fn summarize(&self, treatment: String, command: String) -> RunSummary {
+        RunSummary {
+            results: [self.samples()].into_iter().collect(),
+            ..self.details_of_seed(treatment, command)
+        }
+    }
+
+    /// Builds a summary without the table of results.
+    pub(crate) fn details_of_seed(&self, treatment: String, command: String) -> RunSummary {
         let has_inspected_nodes = !self.activity.is_empty();
         // The replicas of registers are not compared.
         let converged_after = self.converged_after.filter(|_| self.linearizability.is_none());
@@ -60,23 +68,15 @@ impl ExperimentResults {
             repairs: has_inspected_nodes.then(|| RepairTotals::of(self.activity.values())),
             exchanges: self.exchanges.clone(),
             divergence: self.divergence.clone(),
-            convergence: self.convergence.clone(),
             faults: self.faults.clone(),
-            phases: self.phases.clone(),
-            lost_to_skew: lost_to_skew(&self.compact_history),
-            utilization: self.utilization,
             unconverged: self.unconverged.clone(),
-            traffic: self.traffic,
             region_bytes: self.region_bytes.clone(),
             failure_detector: has_inspected_nodes.then(|| self.failure_detector.clone()),
             sessions: self.sessions.clone(),
             linearizability: self.linearizability,
             bounds_only_counters: self.bounds_only_counters,
         };
-        let phase_starts_ns =
-            self.phases.iter().map(|phase| nanos(self.scenario_start + phase.start())).collect();
-        let settings = MetricsSettings { phase_starts_ns, ..MetricsSettings::default() };
-        RunSummary::new(&self.history, measure(&self.compact_history, &settings), about)
+        RunSummary::new(&self.history, measure(&self.compact_history, &MetricsSettings::default()), about)
     }
 
     /// Describes the first violated invariant in one line. Returns `None` if all invariants held.

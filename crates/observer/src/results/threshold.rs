@@ -4,15 +4,16 @@
 use std::fmt;
 use std::str::FromStr;
 
-use chinwag_history::compact::CompactHistory;
-use chinwag_history::history::History;
-use chinwag_history::metrics::{MetricsSettings, measure};
 use serde_json::Value;
 
-use crate::summary::{RunDetails, RunSummary};
+use crate::experiment::ExperimentResults;
+use crate::measures::{Figure, Measure};
+use crate::summary::RunSummary;
 
-/// The field of a repeated run's summary whose numbers take precedence over those of the first seed.
-const ALL_SEEDS: &str = "repetitions";
+/// The JSON pointer to the figures of all seeds, which take precedence over the details of the first seed.
+const ALL_SEEDS: &str = "/results/all_seeds/whole_run";
+/// The fields of a summary that cover all seeds.
+const POOLED_FIELDS: [&str; 2] = ["results", "stale"];
 
 fn to_json(summary: &RunSummary) -> Value {
     serde_json::to_value(summary).expect("every map of a summary has string keys")
@@ -126,9 +127,9 @@ impl Threshold {
     /// # Errors
     /// [`ThresholdPathError::Field`] if no summary can have the field.
     pub fn validate(&self) -> Result<(), ThresholdPathError> {
-        let metrics = measure(&CompactHistory::default(), &MetricsSettings::default());
-        let mut empty = RunSummary::new(&History::default(), metrics, RunDetails::default());
-        empty.repetitions = Some(empty.over_seeds());
+        let mut empty = ExperimentResults::default().summarize(String::new(), String::new());
+        let figure = Figure { count: Some(0), ..Figure::default() };
+        empty.results.all_seeds.whole_run = Measure::ALL.iter().map(|&measure| (measure, figure)).collect();
         match self.evaluate(&to_json(&empty)) {
             Err(missing @ ThresholdPathError::Field { known: Some(_), .. }) => Err(missing),
             _ => Ok(()),
@@ -151,9 +152,13 @@ impl Threshold {
     /// Returns true if `summary` is that of several seeds, but has the condition's number only for the first.
     #[must_use]
     pub fn covers_only_first_seed(&self, summary: &RunSummary) -> bool {
-        summary.repetitions.is_some()
-            && !self.path.starts_with(ALL_SEEDS)
-            && self.find(&serde_json::json!(summary.repetitions)).is_err()
+        let field = self.field();
+        summary.is_repeated() && !POOLED_FIELDS.contains(&field) && field.parse::<Measure>().is_err()
+    }
+
+    /// Returns the first segment of the path.
+    fn field(&self) -> &str {
+        self.path.split('.').next().unwrap_or_default()
     }
 
     /// Evaluates the condition against the named summaries, and returns the treatments for which it holds.
@@ -183,7 +188,14 @@ impl Threshold {
     /// Evaluates the condition against a summary, and returns `Some` if it holds. A number that was not
     /// measured (`null`) could be anything, so the condition then holds.
     fn evaluate(&self, summary: &Value) -> Result<Option<MetThreshold<'_>>, ThresholdPathError> {
-        let value = match self.find(&summary[ALL_SEEDS]).or_else(|_| self.find(summary))? {
+        let figures = summary.pointer(ALL_SEEDS).unwrap_or(&Value::Null);
+        let found = match self.find(figures) {
+            Err(_) if summary.get(self.field()).is_some() || self.field().parse::<Measure>().is_err() => {
+                self.find(summary)
+            }
+            found => found,
+        };
+        let value = match found? {
             Value::Null => None,
             Value::Number(number) => number.as_f64(),
             _ => return Err(ThresholdPathError::Number(self.path.clone())),
@@ -246,6 +258,8 @@ mod tests {
     use serde_json::json;
 
     use super::{Threshold, ThresholdError, ThresholdPathError};
+    use crate::summary::RepeatedRun;
+    use crate::summary::tests::small_results;
 
     fn evaluate(text: &str) -> Result<Option<String>, ThresholdPathError> {
         let summary = json!({
@@ -275,15 +289,17 @@ mod tests {
 
     #[test]
     fn condition_on_a_repeated_run_covers_all_seeds_or_says_that_it_does_not() {
-        let mut summary = crate::summary::tests::small_summary();
-        summary.repetitions.insert(summary.over_seeds()).stale.count = 1000;
-        let [pooled, explicit, first] = ["stale.count > 999", "repetitions.stale.count > 999", "unknown > 0"]
-            .map(|text| text.parse::<Threshold>().unwrap());
-        assert_eq!(
-            [&pooled, &explicit, &first].map(|it| it.covers_only_first_seed(&summary)),
-            [false, false, true]
-        );
-        assert_eq!(pooled.check(&[summary]).unwrap().len(), 1);
+        let mut repeated = RepeatedRun::default();
+        [7, 8].into_iter().for_each(|seed| repeated.add(&small_results(seed)));
+        let summaries = [repeated.finish().unwrap()];
+        let conditions = ["stale.count > 1", "stale.rate > 0", "failed.count > 1", "unknown > 0"];
+        for (index, text) in conditions.into_iter().enumerate() {
+            let threshold: Threshold = text.parse().unwrap();
+            assert_eq!(threshold.validate(), Ok(()));
+            assert_eq!(threshold.covers_only_first_seed(&summaries[0]), index == 3, "{text}");
+            assert_eq!(threshold.check(&summaries).unwrap().len(), 1, "{text}");
+        }
+        assert!("lost.rate > 0".parse::<Threshold>().unwrap().validate().is_err());
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The errors in an experiment's settings.
 
+use std::path::PathBuf;
+
 use chinwag_fuzz_net::ScenarioProblem;
 use chinwag_history::history::ConsistencyLevel;
 
@@ -139,6 +141,27 @@ pub enum SpecProblem {
         "the model of another store has no bounded reads, session guarantees, registers, counters or sets"
     )]
     NotForModels,
+    /// The file of a store's model cannot be read, or is invalid.
+    #[error("cannot use the model {}: {reason}", path.display())]
+    Model {
+        /// The file.
+        path: PathBuf,
+        /// A description of the problem.
+        reason: String,
+    },
+    /// The experiment uses a step or a setting that the model of a store does not cover.
+    #[error("the model {model} does not cover {what}, so its figures would be wrong")]
+    NotModelled {
+        /// The model's name.
+        model: String,
+        /// The kind of step, or the setting.
+        what: String,
+    },
+    /// A swept setting also decides whether quorums are strict.
+    #[error(
+        "this sweep would compare strict with sloppy quorums, because some values of `{0}` make quorums strict"
+    )]
+    SweptStrictness(&'static str),
     /// A swept setting has no list of values.
     #[error("`{0}` needs a list of one or more values to sweep over, such as [1, 2]")]
     NoSweepValues(String),
@@ -183,6 +206,9 @@ impl SpecProblem {
             Self::NothingMeasured => "shorten them, or raise `duration` (--duration)",
             Self::NotForRegisters => "remove the setting, or use another bucket kind",
             Self::NotForModels => "remove the setting, or run without --like and --timestamps",
+            Self::Model { .. } => "choose garage, couchdb or cassandra, or a file as in docs/how-to/like.md",
+            Self::NotModelled { .. } => "change the experiment, or measure the real store with --store",
+            Self::SweptStrictness(_) => "add --strict, so that only the swept mechanism changes",
             Self::NotForExternalStores => "remove the setting, or run without --store",
             Self::TooManyCombinations(_) => "remove some values",
             _ => return None,

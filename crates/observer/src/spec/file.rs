@@ -7,13 +7,13 @@ use super::error::{SpecError, SpecProblem};
 use super::regions::check_regions;
 use super::schema::{SETTING_TABLES, table_of, top_level_keys};
 use super::trace::TraceCache;
-use super::{ExperimentSpec, StorePreset, ycsb};
+use super::{Arrivals, ExperimentSpec, StoreModel, ycsb};
 
 /// The duration of an experiment whose file sets none.
 const DEFAULT_DURATION: &str = "20s";
 
 /// The settings that an experiment cannot apply to another store, or to a cluster that is already running.
-const IN_PROCESS_ONLY: [&str; 15] = [
+const IN_PROCESS_ONLY: [&str; 17] = [
     "replication.like",
     "topology.regions",
     "topology.rtt_ms",
@@ -27,7 +27,9 @@ const IN_PROCESS_ONLY: [&str; 15] = [
     "replication.anti_entropy",
     "replication.timestamps",
     "replication.hint_window",
+    "replication.hint_period",
     "replication.catch_up",
+    "simulation",
     "workload.pattern",
 ];
 
@@ -100,22 +102,25 @@ impl ExperimentFile {
     /// # Errors
     /// [`SpecError`] for the first invalid setting.
     pub fn resolve(&self, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
-        let (document, spec) = self.complete(self.document()?, overrides)?;
-        check_in_process(&document, &spec)?;
-        Ok(spec)
+        self.complete(self.document()?, overrides, |document, spec| {
+            check_in_process(document, &spec)?;
+            check_effects(document, &spec)?;
+            Ok(spec)
+        })
     }
 
     /// Resolves one combination of a sweep without the listed levels that exceed N. Also returns the number of
-    /// those levels.
+    /// those levels. A setting may have no effect in this combination.
     pub(super) fn resolve_combination(
         &self,
         document: Document<'_>,
         overrides: &[Override],
     ) -> Result<(ExperimentSpec, usize), SpecError> {
-        let (document, mut spec) = self.complete(document, overrides)?;
-        let skipped_levels = spec.replication.remove_levels_above_n();
-        check_in_process(&document, &spec)?;
-        Ok((spec, skipped_levels))
+        self.complete(document, overrides, |document, mut spec| {
+            let skipped_levels = spec.replication.remove_levels_above_n();
+            check_in_process(document, &spec)?;
+            Ok((spec, skipped_levels))
+        })
     }
 
     /// Like [`resolve`](Self::resolve), for an experiment on another store or on a running cluster.
@@ -123,33 +128,38 @@ impl ExperimentFile {
     /// # Errors
     /// [`SpecError`] for the first setting that is invalid, or that cannot be applied to such a system.
     pub fn resolve_for_external_store(&self, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
-        let (document, spec) = self.complete(self.document()?, overrides)?;
-        let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
-            ("topology.preset", spec.topology.preset.is_some()),
-            (
-                "workload.workload",
-                spec.kind().has_registers() || spec.kind().is_typed() || spec.workload.has_scans(),
-            ),
-        ]);
-        for (path, is_used) in unsupported {
-            if is_used {
-                return Err(document.error(path, SpecProblem::NotForExternalStores));
+        self.complete(self.document()?, overrides, |document, spec| {
+            let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
+                ("topology.preset", spec.topology.preset.is_some()),
+                (
+                    "workload.workload",
+                    spec.kind().has_registers() || spec.kind().is_typed() || spec.workload.has_scans(),
+                ),
+            ]);
+            for (path, is_used) in unsupported {
+                if is_used {
+                    return Err(document.error(path, SpecProblem::NotForExternalStores));
+                }
             }
-        }
-        check(&document, &spec)?;
-        Ok(spec)
+            check(document, &spec)?;
+            check_effects(document, &spec)?;
+            Ok(spec)
+        })
     }
 
     pub(super) fn document(&self) -> Result<Document<'_>, SpecError> {
         Document::parse(&self.path, &self.text)
     }
 
-    /// Applies the overrides and the defaults to `document`, and reads its settings.
-    fn complete<'a>(
-        &'a self,
-        mut document: Document<'a>,
-        overrides: &'a [Override],
-    ) -> Result<(Document<'a>, ExperimentSpec), SpecError> {
+    /// Applies the overrides and the defaults to `document`, reads its settings, and passes both to `finish`.
+    fn complete<T>(
+        &self,
+        document: Document<'_>,
+        overrides: &[Override],
+        finish: impl FnOnce(&Document<'_>, ExperimentSpec) -> Result<T, SpecError>,
+    ) -> Result<T, SpecError> {
+        // The document borrows from the model, so it needs a shorter lifetime than the caller's.
+        let mut document = document;
         // The file's description may name the faults that an override replaces.
         if overrides
             .iter()
@@ -162,13 +172,10 @@ impl ExperimentFile {
         }
         let ycsb_settings = ycsb::load(&mut document)?;
         let replay = self.traces.load(&mut document)?;
-        let like: Option<StorePreset> = document.get_or_default("replication.like")?;
-        for default in like.map(StorePreset::settings).unwrap_or_default().iter().chain(&self.defaults) {
-            if !document.is_set(&default.path) {
-                document.apply(default)?;
-            }
-        }
-        let mut spec = read(&document)?;
+        remove_replaced_rate(&mut document);
+        let model = StoreModel::load(&mut document)?;
+        let defaults = || model.iter().flat_map(|model| &model.settings).chain(&self.defaults);
+        let mut spec = read_with_defaults(&mut document, defaults())?;
         if let Some(settings) = ycsb_settings {
             spec.workload = settings.apply_to(&spec.workload);
         }
@@ -178,8 +185,44 @@ impl ExperimentFile {
             spec.workload.clients = replay.sessions();
         }
         spec.workload.replay = replay;
-        Ok((document, spec))
+        if let Some(model) = &model {
+            let unchanged = read_with_defaults(&mut Document::parse(&self.path, "")?, defaults())?;
+            model.check(&document, &spec, &unchanged)?;
+        }
+        spec.replication.model.clone_from(&model);
+        finish(&document, spec)
     }
+}
+
+/// Lets a closed loop from an override replace the file's rate.
+fn remove_replaced_rate(document: &mut Document<'_>) {
+    let is_closed = document.get_or_default("workload.arrivals") == Ok(Some(Arrivals::Closed));
+    if is_closed && !document.is_from_file("workload.arrivals") && document.is_from_file("workload.rate") {
+        document.take("workload.rate");
+    }
+}
+
+/// Applies those `defaults` that have an effect and that `document` does not replace, and reads the settings.
+fn read_with_defaults<'a>(
+    document: &mut Document<'a>,
+    defaults: impl Iterator<Item = &'a Override>,
+) -> Result<ExperimentSpec, SpecError> {
+    let mut applied = Vec::new();
+    for default in defaults {
+        if !document.is_set(&default.path) {
+            document.apply(default)?;
+            applied.push(default.path.as_str());
+        }
+    }
+    for ignored in read(document)?.ignored_settings().filter(|it| applied.contains(&it.path)) {
+        document.take(ignored.path);
+    }
+    read(document)
+}
+
+/// Checks that every setting has an effect.
+fn check_effects(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError> {
+    spec.ignored_settings().next().map_or(Ok(()), |ignored| Err(document.locate(ignored)))
 }
 
 /// Reads the settings, and validates each of them in isolation.
@@ -216,8 +259,7 @@ fn check(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError
         names.iter().map(|name| name.as_str()).chain(spec.topology.regions.iter().map(|it| it.name.as_str()));
     spec.scenario.check_nodes(names).map_err(|error| document.scenario_error(error))?;
     spec.scenario_on_nodes().map_err(|error| document.scenario_error(error))?;
-    let treatments = spec.replication.treatments(spec.kind());
-    if let Some(treatment) = first_duplicate(&treatments) {
+    if let Some(treatment) = first_duplicate(&spec.replication.consistency) {
         return Err(document.error("replication.consistency", SpecProblem::Duplicate(treatment.to_string())));
     }
     if spec.workload.ramp.saturating_add(spec.workload.warm_up) >= spec.scenario.duration() {

@@ -1,9 +1,11 @@
 //! The `[sweep]` table: expands lists of values into the cross product of experiments.
 
+use std::collections::BTreeMap;
+
 use toml::de::DeValue;
 
 use super::document::{Document, Override, SpannedValue, replaces};
-use super::error::{SpecError, SpecProblem};
+use super::error::{InvalidSetting, SpecError, SpecProblem};
 use super::file::{ExperimentFile, first_duplicate};
 use super::schema::full_path;
 use super::topology::DEFAULT_NODES;
@@ -93,6 +95,12 @@ impl ExperimentFile {
             self.resolve_combination(document, &overrides)
         })?;
         grid.share_default_cluster();
+        for fixed in &overrides {
+            document.apply(fixed)?;
+        }
+        grid.check_effects()
+            .and_then(|()| grid.check_strictness())
+            .map_err(|invalid| document.locate(invalid))?;
         Ok(grid)
     }
 }
@@ -156,6 +164,36 @@ impl SweepGrid {
         }
         grid.split_treatments(has_several_levels);
         Ok(grid)
+    }
+
+    /// Checks that each setting has an effect in one of the configurations that change it.
+    fn check_effects(&self) -> Result<(), InvalidSetting> {
+        let specs = || self.points.iter().map(|point| &point.spec);
+        let ignored =
+            BTreeMap::from_iter(specs().flat_map(ExperimentSpec::ignored_settings).map(|it| (it.path, it)));
+        let unused = ignored.into_values().find(|it| !specs().any(|spec| spec.has_effective_change(it.path)));
+        unused.map_or(Ok(()), Err)
+    }
+
+    /// Checks that no swept setting changes the quorums from sloppy to strict as a side effect.
+    fn check_strictness(&self) -> Result<(), InvalidSetting> {
+        let has_spare_nodes = |spec: &&ExperimentSpec| {
+            spec.shape().names().len() > spec.replication.replication_factor().get().into()
+        };
+        let specs = || self.points.iter().map(|point| &point.spec).filter(has_spare_nodes);
+        let is_swept = |path: &&str| self.axes.iter().any(|axis| axis == path);
+        let swept = ["replication.hinted_handoff", "replication.hint_window", "replication.max_staleness"]
+            .into_iter()
+            .find(is_swept);
+        let is_sloppy = |spec: &ExperimentSpec| !spec.replication.strict && spec.replication.has_fallbacks();
+        let is_forced = |spec: &ExperimentSpec| {
+            spec.replication.max_staleness.0.is_some()
+                || !(spec.replication.strict || spec.replication.has_fallbacks())
+        };
+        match swept.filter(|_| specs().any(is_sloppy) && specs().any(is_forced)) {
+            Some(path) => Err(SpecProblem::SweptStrictness(path).at(path)),
+            None => Ok(()),
+        }
     }
 
     /// Gives all configurations the largest default cluster. The default grows with N, but only N should vary.

@@ -1,55 +1,117 @@
-//! The presets of the setting `like`: experiment files whose settings make chinwag's nodes replicate as another store does.
+//! The setting `like`: a model of another store, which is a file of settings that make chinwag's nodes replicate as that store does.
+//! `docs/how-to/like.md` describes the format.
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use chinwag_fuzz_net::StepKind;
+use serde::Deserialize;
+use serde::de::IntoDeserializer as _;
+use serde::de::value::Error as ValueError;
+use serde_json::json;
+use toml::Spanned;
+use toml::de::DeValue;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use super::document::{Document, Override};
+use super::error::{SpecError, SpecProblem};
+use super::schema::full_path;
+use super::{ExperimentSpec, setting_value};
 
-use super::Override;
+const LIKE: &str = "replication.like";
+const BUILT_IN: [(&str, &str); 3] = [
+    ("cassandra", include_str!("../../presets/cassandra.toml")),
+    ("couchdb", include_str!("../../presets/couchdb.toml")),
+    ("garage", include_str!("../../presets/garage.toml")),
+];
 
-/// A store that an experiment can imitate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum StorePreset {
-    /// Garage, through its K2V API.
-    Garage,
-    /// One CouchDB cluster.
-    Couchdb,
-    /// Apache Cassandra.
-    Cassandra,
+/// A model of another store.
+#[derive(Debug, Clone, PartialEq)]
+pub struct StoreModel {
+    /// The name of a built-in model, or the name of the file without its directory.
+    pub name: String,
+    /// The store's version and the behavior that the model leaves out, in lines for a terminal.
+    pub description: String,
+    /// The kinds of steps and the settings for which the model gives no results.
+    not_modelled: Vec<String>,
+    pub(super) settings: Vec<Override>,
 }
 
-/// The description and the settings of each preset, in the order of the variants.
-static PRESETS: LazyLock<[(String, Vec<Override>); 3]> = LazyLock::new(|| {
-    [
-        parse("garage", include_str!("../../presets/garage.toml")),
-        parse("couchdb", include_str!("../../presets/couchdb.toml")),
-        parse("cassandra", include_str!("../../presets/cassandra.toml")),
-    ]
-});
-
-impl StorePreset {
-    /// Names the store's version and the behavior that the preset leaves out, in lines for a terminal.
-    #[must_use]
-    pub fn description(self) -> &'static str {
-        &PRESETS[self as usize].0
-    }
-
-    pub(super) fn settings(self) -> &'static [Override] {
-        &PRESETS[self as usize].1
-    }
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ModelFile {
+    description: String,
+    not_modelled: Vec<String>,
+    replication: toml::Table,
+    #[serde(default)]
+    workload: toml::Table,
+    #[serde(default)]
+    simulation: toml::Table,
 }
 
-fn parse(name: &str, text: &str) -> (String, Vec<Override>) {
-    #[derive(Deserialize)]
-    struct PresetFile {
-        description: String,
-        #[serde(flatten)]
-        tables: BTreeMap<String, toml::Table>,
+impl StoreModel {
+    /// Reads the model that `document` names, if it names one.
+    pub(super) fn load(document: &mut Document<'_>) -> Result<Option<Self>, SpecError> {
+        let Some(span) = document.get(LIKE).map(Spanned::span) else { return Ok(None) };
+        let name: String = document.get_or_default(LIKE)?;
+        if let Some((_, text)) = BUILT_IN.into_iter().find(|(built_in, _)| *built_in == name) {
+            return Ok(Some(Self::parse(name, text).expect("the built-in models are valid")));
+        }
+        let path = document.file_path(LIKE)?;
+        let error = |reason: String| document.error(LIKE, SpecProblem::Model { path: path.clone(), reason });
+        let text = std::fs::read_to_string(&path).map_err(|cause| error(cause.to_string()))?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let model = Self::parse(name, &text).map_err(error)?;
+        // An absolute path stays valid when the spec is saved to another directory.
+        let path = path.canonicalize().unwrap_or(path).display().to_string();
+        document.set(LIKE, Spanned::new(span, DeValue::String(path.into())))?;
+        Ok(Some(model))
     }
-    let PresetFile { description, tables } = toml::from_str(text).expect("the presets are valid");
-    let setting =
-        |(key, value): (String, _)| Override::new(format!("--like {name}, which sets `{key}`"), &key, value);
-    (description, tables.into_values().flatten().map(setting).collect())
+
+    fn parse(name: String, text: &str) -> Result<Self, String> {
+        let ModelFile { description, not_modelled, replication, workload, simulation } =
+            toml::from_str(text).map_err(|error| error.message().to_owned())?;
+        if !replication.contains_key("strict") {
+            return Err("the table [replication] must state whether quorums are `strict`".to_owned());
+        }
+        if replication.contains_key("like") || workload.contains_key("trace") {
+            return Err("a model cannot set `like` or `trace`".to_owned());
+        }
+        let tables = [("replication", replication), ("workload", workload), ("simulation", simulation)];
+        let mut settings = Vec::new();
+        for (table, values) in tables {
+            settings.extend(values.into_iter().map(|(key, value)| {
+                Override::new(format!("--like {name}, which sets `{key}`"), &format!("{table}.{key}"), value)
+            }));
+        }
+        Ok(Self { name, description: description.trim().to_owned(), not_modelled, settings })
+    }
+
+    /// Rejects the steps and the settings of `spec` that the model does not cover. `unchanged` has only the model's own settings.
+    pub(super) fn check(
+        &self,
+        document: &Document<'_>,
+        spec: &ExperimentSpec,
+        unchanged: &ExperimentSpec,
+    ) -> Result<(), SpecError> {
+        let invalid = |reason| document.error(LIKE, SpecProblem::Model { path: (&self.name).into(), reason });
+        if !unchanged.replication.strict && !unchanged.replication.has_fallbacks() {
+            return Err(invalid("`strict = false` requires hinted handoff without a window".to_owned()));
+        }
+        let [settings, defaults] = [spec, unchanged].map(|it| json!(it));
+        for name in &self.not_modelled {
+            let step: Result<_, ValueError> = StepKind::deserialize(name.as_str().into_deserializer());
+            let path = full_path(name);
+            let (location, what) = match (step, setting_value(&defaults, &path)) {
+                (Ok(kind), _) if spec.scenario.uses(kind) => (LIKE, format!("`{name}` steps")),
+                (Err(_), Some(default)) if setting_value(&settings, &path) != Some(default) => {
+                    (path.as_str(), format!("the setting `{name}`"))
+                }
+                (Err(_), None) => {
+                    return Err(invalid(format!(
+                        "`{name}` in `not_modelled` is neither a kind of step nor a setting"
+                    )));
+                }
+                _ => continue,
+            };
+            return Err(document.error(location, SpecProblem::NotModelled { model: self.name.clone(), what }));
+        }
+        Ok(())
+    }
 }

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{InvalidSetting, SpecProblem};
-use super::like::StorePreset;
+use super::like::StoreModel;
 use super::values::{
     TimeOrOff, deserialize_switch, displayed, parsed, parsed_list, parsed_list_schema, parsed_schema,
     serialize_switch, some_parsed, speculative_retry,
@@ -29,11 +29,14 @@ const BOUND_INFIX: &str = "_within_";
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReplicationSpec {
-    /// Replicate as another store does: garage, couchdb or cassandra. Default: none.
+    /// Replicate as another store does: garage, couchdb, cassandra, or the path of a model file. Default: none.
     ///
-    /// The preset supplies the defaults of other settings, so the file and the flags take precedence. The output says
-    /// what the model leaves out (see docs/how-to/like.md).
-    pub like: Option<StorePreset>,
+    /// The model supplies the defaults of other settings, so the file and the flags take precedence. Steps and settings
+    /// that the model does not cover are refused (see docs/how-to/like.md).
+    pub like: Option<String>,
+    /// The model that `like` names. Resolving an experiment file sets this field.
+    #[serde(skip)]
+    pub model: Option<StoreModel>,
     /// Replication factor N, from 1 to 15. Default: 3.
     #[serde(deserialize_with = "some_parsed")]
     #[schemars(with = "Option<u8>", range(min = 1, max = N_MAX))]
@@ -76,7 +79,7 @@ pub struct ReplicationSpec {
     /// chinwag's hybrid logical clock corrects for clock skew. With `wall_clock`, a write gets the time of the replica that
     /// coordinates it, and the results count the writes that were lost to clock skew.
     pub timestamps: TimestampSource,
-    /// Time for which a bucket with siblings keeps each delete, or `off`. Other kinds ignore it. Default: 24h.
+    /// Time for which a bucket with siblings keeps each delete, or `off`, as for other kinds. Default: 24h.
     #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
     #[schemars(with = "String")]
     pub delete_retention: TimeOrOff,
@@ -96,22 +99,28 @@ pub struct ReplicationSpec {
     /// With `blocking`, a get responds only once its result is stored on R replicas.
     pub read_repair: ReadRepair,
     /// Whether writes for an unreachable replica are stored as hints and delivered later: on or off. Default: on.
+    ///
+    /// A fallback stores its writes as hints, so all quorums are strict without hinted handoff.
     #[serde(serialize_with = "serialize_switch", deserialize_with = "deserialize_switch")]
     #[schemars(with = "String", extend("enum" = ["on", "off"]))]
     pub hinted_handoff: bool,
     /// Time after which a replica that is down gets no further hints, or `off` for no limit. Default: off.
     ///
-    /// With a window, quorums use no fallbacks. Without hinted handoff, the setting has no effect.
+    /// A fallback must store every hint, so all quorums are strict with a window.
     #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
     #[schemars(with = "String")]
     pub hint_window: TimeOrOff,
+    /// Period of a timer on which each node delivers its hints, or `off` to deliver them once the replica is back. Default: off.
+    #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
+    #[schemars(with = "String")]
+    pub hint_period: TimeOrOff,
     /// Mean interval between a node's anti-entropy rounds, or `off`. Default: 1s.
     #[serde(serialize_with = "displayed", deserialize_with = "parsed")]
     #[schemars(with = "String")]
     pub anti_entropy: TimeOrOff,
     /// Whether a restarted node runs an anti-entropy round with every peer: on or off. Default: on.
     ///
-    /// The round follows one anti-entropy interval after the restart. Without anti-entropy, the setting has no effect.
+    /// The round follows one anti-entropy interval after the restart.
     #[serde(serialize_with = "serialize_switch", deserialize_with = "deserialize_switch")]
     #[schemars(with = "String", extend("enum" = ["on", "off"]))]
     pub catch_up: bool,
@@ -134,6 +143,7 @@ impl Default for ReplicationSpec {
     fn default() -> Self {
         Self {
             like: None,
+            model: None,
             n: None,
             consistency: Vec::new(),
             r: None,
@@ -148,6 +158,7 @@ impl Default for ReplicationSpec {
             read_repair: ReadRepair::Background,
             hinted_handoff: true,
             hint_window: TimeOrOff(None),
+            hint_period: TimeOrOff(None),
             anti_entropy: TimeOrOff(Some(ClusterPlan::ANTI_ENTROPY_INTERVAL)),
             catch_up: true,
             require_convergence: false,
@@ -162,9 +173,14 @@ impl ReplicationSpec {
         self.n.unwrap_or_default()
     }
 
+    /// Returns true if the settings of hinted handoff allow sloppy quorums.
+    pub(super) const fn has_fallbacks(&self) -> bool {
+        self.hinted_handoff && self.hint_window.0.is_none()
+    }
+
     /// Returns the treatments for a bucket of `kind`. There is at least one.
     pub(super) fn treatments(&self, kind: BucketKind) -> Vec<Treatment> {
-        let mut treatments = match self.r {
+        let listed = match self.r {
             Some(level) => vec![level.into()],
             None if !self.consistency.is_empty() => self.consistency.clone(),
             None if kind.has_registers() || self.max_staleness.0.is_some() => {
@@ -172,9 +188,14 @@ impl ReplicationSpec {
             }
             None => DEFAULT_LEVELS.map(Treatment::from).into(),
         };
-        for treatment in &mut treatments {
+        let mut treatments = Vec::new();
+        for mut treatment in listed {
             treatment.max_staleness = treatment.max_staleness.or(self.max_staleness.0);
             treatment.is_strict |= self.strict || treatment.max_staleness.is_some();
+            // With strict quorums, `quorum` and `strict_quorum` are one treatment.
+            if !treatments.contains(&treatment) {
+                treatments.push(treatment);
+            }
         }
         treatments
     }

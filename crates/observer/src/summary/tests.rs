@@ -6,17 +6,32 @@ use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{
     ConsistencyLevel, History, HistoryHeader, Operation, OperationKind, OperationOutcome, ScenarioEvent,
 };
-use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_history::pacing::LoadSummary;
 
-use super::{
-    Convergence, Divergence, DivergenceSample, ExchangeRecord, RepairTotals, RunDetails, RunSummary,
-    SCHEMA_VERSION,
-};
-use crate::failure_detection::FailureDetectorStats;
+use serde_json::{Value, json};
 
-/// Returns the summary of a small run with one fresh read, one stale read and one put of unknown outcome.
+use super::{Divergence, DivergenceSample, ExchangeRecord, RepairTotals, RunSummary, SCHEMA_VERSION};
+use crate::experiment::ExperimentResults;
+use crate::formats::from_json;
+use crate::measures::Measure;
+
+/// Returns the summary of [`small_results`].
 pub(crate) fn small_summary() -> RunSummary {
+    let command = "chinwag demo --seed 7 && echo <done>".to_owned();
+    RunSummary {
+        program: "chinwag 0.0.0".to_owned(),
+        repairs: Some(RepairTotals {
+            read_repairs: 3,
+            hints_delivered: 2,
+            keys_by_anti_entropy: 1,
+            rounds: 9,
+        }),
+        ..small_results(7).summarize(String::new(), command)
+    }
+}
+
+/// Returns a small run with one fresh read, one stale read and one put of unknown outcome.
+pub(crate) fn small_results(seed: u64) -> ExperimentResults {
     let ms = 1_000_000;
     let operation = |kind, id: u64, level| {
         let mut operation = Operation::new(id, 0, "replica0", kind, level, "k<&>\"'");
@@ -43,7 +58,7 @@ pub(crate) fn small_summary() -> RunSummary {
     };
     let history = History {
         header: HistoryHeader {
-            seed: Some(7),
+            seed: Some(seed),
             scenario: Some("<quick>start".to_owned()),
             configuration: serde_json::json!({"n": 3, "note": "</code><script>"}),
             ..HistoryHeader::default()
@@ -52,20 +67,9 @@ pub(crate) fn small_summary() -> RunSummary {
         events: vec![step(12, "split", true), step(25, "healed", false)],
         ..History::default()
     };
-    let details = RunDetails {
-        phases: Vec::new(),
-        lost_to_skew: None,
-        utilization: None,
-        unconverged: None,
-        undecided: None,
-        region_bytes: Vec::new(),
-        traffic: None,
-        treatment: String::new(),
-        faults: Vec::new(),
-        linearizability: None,
-        bounds_only_counters: 0,
-        sessions: None,
-        leader: None,
+    ExperimentResults {
+        compact_history: CompactHistory::from_history(&history),
+        history,
         unsent: 7,
         load: LoadSummary {
             late: 40,
@@ -74,16 +78,7 @@ pub(crate) fn small_summary() -> RunSummary {
             lateness_p99_ms: Some(5.0),
             ..LoadSummary::default()
         },
-        command: "chinwag demo --seed 7 && echo <done>".to_owned(),
-        program: "chinwag 0.0.0".to_owned(),
-        converged_after_ms: Some(812.5),
-        violations: Vec::new(),
-        repairs: Some(RepairTotals {
-            read_repairs: 3,
-            hints_delivered: 2,
-            keys_by_anti_entropy: 1,
-            rounds: 9,
-        }),
+        converged_after: Some(Duration::from_micros(812_500)),
         exchanges: vec![ExchangeRecord {
             at: 26 * ms,
             node: "replica1".to_owned(),
@@ -97,22 +92,13 @@ pub(crate) fn small_summary() -> RunSummary {
                 .map(|(at_ms, differing)| DivergenceSample { at_ms, differing })
                 .into(),
         },
-        convergence: Convergence::new(8, [300, 812, 300].map(Duration::from_millis).into_iter()),
-        failure_detector: Some(FailureDetectorStats {
-            converged_after_ms: Some(640.0),
-            ..FailureDetectorStats::default()
-        }),
-    };
-    RunSummary::new(
-        &history,
-        measure(&CompactHistory::from_history(&history), &MetricsSettings::default()),
-        details,
-    )
+        ..ExperimentResults::default()
+    }
 }
 
 #[test]
 fn json_has_the_fields_that_scripts_rely_on() {
-    let json: serde_json::Value = serde_json::from_str(&small_summary().to_json()).unwrap();
+    let json: Value = serde_json::from_str(&small_summary().to_json()).unwrap();
     assert_eq!(json["stale"]["rate"], 0.5);
     assert_eq!(json["stale"]["count"], 1);
     assert!(json["stale"]["low"].as_f64() < Some(0.5) && json["stale"]["high"].as_f64() > Some(0.5));
@@ -123,7 +109,7 @@ fn json_has_the_fields_that_scripts_rely_on() {
     assert_eq!(json["levels"][0]["level"], "one");
 
     let never = RunSummary { converged_after_ms: None, ..small_summary() };
-    let json: serde_json::Value = serde_json::from_str(&never.to_json()).unwrap();
+    let json: Value = serde_json::from_str(&never.to_json()).unwrap();
     assert!(json["converged_after_ms"].is_null());
 }
 
@@ -134,17 +120,36 @@ fn summary_round_trips_through_json() {
 }
 
 #[test]
-fn convergence_counts_keys_by_time() {
-    let convergence = small_summary().convergence;
-    let steps: Vec<_> = convergence.steps.iter().map(|step| (step.after_ms, step.converged)).collect();
-    assert_eq!(steps, [(300.0, 2), (812.0, 3)]);
-    assert_eq!(
-        [0.25, 0.3, 0.5].map(|share| convergence.time_to_reach_ms(share)),
-        [Some(300.0), Some(812.0), None]
-    );
-    assert_eq!(
-        Convergence::new(0, std::iter::empty()).time_to_reach_ms(0.0),
-        None,
-        "there is nothing to agree on"
-    );
+fn summary_of_version_0_4_gets_a_table_with_the_figures_that_it_has() {
+    let rate = |count: u64, n: u64| json!({ "rate": count as f64 / n as f64, "count": count, "uncertain": 0, "n": n });
+    let phase = json!({
+        "name": "healed", "from_ms": 0.0, "to_ms": 9.0, "has_fault": false, "is_recovery": true,
+        "stale": rate(1, 2), "failed": rate(1, 4), "agreement": { "is_reached": false, "after_ms": 70.0 },
+    });
+    let mut old = json!(small_summary());
+    old.as_object_mut().unwrap().remove("results");
+    (old["schema_version"], old["phases"], old["stalest_ms"]) = (json!(3), json!([phase]), json!(18.0));
+    (old["unconverged"], old["convergence"]) =
+        (json!({ "keys": 2, "cause": "a reason" }), json!({ "keys": 8 }));
+    let read = |old: &Value| from_json(&old.to_string()).unwrap().remove(0);
+    let cells = |old: &Value| {
+        let results = read(old).results;
+        let measures =
+            [Measure::Stale, Measure::Failed, Measure::StalestMs, Measure::RecoveryMs, Measure::Lost];
+        (
+            results.seeds.len(),
+            results.phases.len(),
+            measures.map(|it| it.format(results.figure(it))).join(", "),
+        )
+    };
+    assert_eq!(cells(&old), (1, 1, "50.0 %, 25.0 %, 18.0 ms, not in 70.0 ms, -".to_owned()));
+    assert_eq!(read(&old).describe_unconverged().unwrap(), "2 of 8 keys did not converge, because a reason");
+
+    let seed = |seed| json!({ "seed": seed, "stale": rate(1, 5), "failed": rate(0, 9), "phases": [phase] });
+    let mut stale = rate(2, 10);
+    (stale["low"], stale["high"]) = (json!(0.1), json!(0.4));
+    old["repetitions"] =
+        json!({ "stale": stale, "failed": rate(0, 18), "phases": [phase], "runs": [seed(7), seed(8)] });
+    assert_eq!(cells(&old), (2, 1, "20.0 %, 0 %, -, not in 70.0 ms, -".to_owned()));
+    assert_eq!(read(&old).results.figure(Measure::Stale).high, Some(0.4));
 }

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use chinwag_history::statistics::{MeanEstimate, PairedDifference, Rate};
+use chinwag_history::statistics::PairedDifference;
 
 use super::{PointResult, SweepResults, TrialConfiguration};
+use crate::measures::{Figure, Measure, SeedResults};
 use crate::spec::{GridPoint, SweepGrid};
 
 /// The results of a sweep, grouped for comparison.
@@ -36,14 +37,10 @@ pub struct SweepRow<'a> {
     pub name: String,
     /// The configuration and its results.
     pub point: &'a PointResult,
-    /// The fraction of requests that failed.
-    pub failed: Rate,
-    /// The mean response time of all reads and writes, in milliseconds.
-    pub mean_ms: Option<MeanEstimate>,
     /// The stale rate minus that of the previous row. `None` in the first row, and if either row has no reads.
     pub increase: Option<PairedDifference>,
     /// True if most requests succeeded, and no other row is as good in staleness and latency and better in one.
-    /// A row in which significantly more requests failed does not count as better.
+    /// A row in which significantly more requests failed or more writes were lost does not count as better.
     pub is_pareto_optimal: bool,
 }
 
@@ -59,18 +56,15 @@ impl<'a> SweepSummary<'a> {
         let rows = results.points.iter().map(|point| SweepRow {
             name: if row_axes.is_empty() { point.treatment.clone() } else { results.label(point, &row_axes) },
             point,
-            failed: point.measured.failed(),
-            mean_ms: point.measured.mean_ms(),
             increase: None,
             is_pareto_optimal: false,
         });
         let compare = |(name, mut rows): (String, Vec<SweepRow<'a>>)| {
             for index in 0..rows.len() {
                 rows[index].increase = rows[..index].last().and_then(|previous| {
-                    PairedDifference::of(
-                        &previous.point.measured.stale_by_seed(),
-                        &rows[index].point.measured.stale_by_seed(),
-                    )
+                    let [before, after] = [previous, &rows[index]]
+                        .map(|row| SeedResults::rates(&row.point.results.seeds, Measure::Stale));
+                    PairedDifference::of(&before, &after)
                 });
                 rows[index].is_pareto_optimal = has_choices
                     && rows[index].costs().is_some()
@@ -89,13 +83,24 @@ impl<'a> SweepSummary<'a> {
 }
 
 impl SweepRow<'_> {
+    /// Returns the figure of the whole run over all seeds.
+    #[must_use]
+    pub fn figure(&self, measure: Measure) -> Figure {
+        self.point.results.figure(measure)
+    }
+
     fn costs(&self) -> Option<(f64, f64)> {
-        self.point.measured.served_workload().then_some((self.point.stale.rate?, self.mean_ms?.mean))
+        let costs = self.figure(Measure::Stale).value.zip(self.figure(Measure::MeanMs).value);
+        costs.filter(|_| self.point.served_workload())
     }
 
     fn dominates(&self, other: &Self) -> bool {
         let (Some(own), Some(others)) = (self.costs(), other.costs()) else { return false };
-        own.0 <= others.0 && own.1 <= others.1 && own != others && self.failed.low <= other.failed.high
+        let is_no_worse = |measure| self.figure(measure).rate().low <= other.figure(measure).rate().high;
+        own.0 <= others.0
+            && own.1 <= others.1
+            && own != others
+            && [Measure::Failed, Measure::Lost].into_iter().all(is_no_worse)
     }
 }
 
@@ -106,7 +111,7 @@ impl SweepGrid {
         let label = if self.axes.is_empty() {
             point.spec.treatment_name()
         } else {
-            label(self.axes.iter().zip(&point.values))
+            axis_label(self.axes.iter().zip(&point.values))
         };
         TrialConfiguration { label, spec: point.spec.clone(), probe_delay: None }
     }
@@ -115,12 +120,12 @@ impl SweepGrid {
 impl SweepResults {
     /// Formats the values of `point` on the axes with the given indexes.
     pub(crate) fn label(&self, point: &PointResult, axes: &[usize]) -> String {
-        label(axes.iter().map(|&axis| (&self.axes[axis], &point.values[axis])))
+        axis_label(axes.iter().map(|&axis| (&self.axes[axis], &point.values[axis])))
     }
 }
 
 /// Formats pairs of an axis and a value, as in `N=3 links.drop=0.1`.
-fn label<'a>(settings: impl Iterator<Item = (&'a String, &'a String)>) -> String {
+pub(super) fn axis_label<'a>(settings: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     settings.map(|(axis, value)| format!("{}={value}", axis_name(axis))).collect::<Vec<_>>().join(" ")
 }
 

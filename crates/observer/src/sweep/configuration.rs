@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{ProbeResults, RunSamples};
+use super::ProbeResults;
 use crate::experiment::{ExperimentError, ExperimentResults, RunOptions};
+use crate::measures::SeedSamples;
 use crate::spec::{ExperimentSpec, InvalidSetting};
 
 /// All inputs of a simulation except its seed.
@@ -43,7 +44,7 @@ impl SimulationError {
 }
 
 impl TrialConfiguration {
-    /// Simulates the configuration once, with [`RunOptions::history_only`].
+    /// Simulates the configuration once, without [checking invariants](RunOptions::checks_invariants).
     ///
     /// # Errors
     /// [`SimulationError`] if the simulation could not be started or completed.
@@ -52,8 +53,11 @@ impl TrialConfiguration {
     /// If called from within a tokio runtime, or if no runtime can be created.
     pub fn simulate(&self, seed: u64) -> Result<ExperimentResults, SimulationError> {
         let mut experiment = self.spec.experiment(seed)?;
-        let mut options =
-            RunOptions { history_only: true, traces: self.probe_delay.is_some(), ..RunOptions::default() };
+        let mut options = RunOptions {
+            checks_invariants: false,
+            traces: self.probe_delay.is_some(),
+            ..RunOptions::default()
+        };
         match (&mut experiment.workload.probe, self.probe_delay) {
             (Some(delays), Some(delay)) => *delays = delay..=delay,
             (_, delay) => options.probe_delay = delay,
@@ -68,13 +72,13 @@ impl TrialConfiguration {
     ///
     /// # Panics
     /// See [`simulate`](Self::simulate).
-    pub fn sample(&self, seed: u64) -> Result<RunSamples, SimulationError> {
+    pub fn sample(&self, seed: u64) -> Result<SeedSamples, SimulationError> {
         let mut results = self.simulate(seed)?;
         let freshness = self
             .probe_delay
             .map(|delay| ProbeResults::extract(&mut results.history, &self.spec.workload, delay));
-        let mut samples = RunSamples::from(results);
-        samples.counts.freshness = freshness;
+        let mut samples = results.samples();
+        samples.freshness = freshness;
         Ok(samples)
     }
 
@@ -93,6 +97,9 @@ impl ExperimentSpec {
         let mut settings = json!(self);
         if let Value::Object(settings) = &mut settings {
             settings.retain(|key, _| !["name", "description", "seed"].contains(&key.as_str()));
+        }
+        if let Some(model) = &self.replication.model {
+            settings["replication"]["like"] = json!(model.name);
         }
         if let Some(replay) = &self.workload.replay {
             let name = self.workload.trace.as_deref().and_then(Path::file_name).unwrap_or_default();

@@ -1,6 +1,9 @@
 //! Tests of sweeps: cache keys and comparisons.
 
-use super::{LatencyStats, Measurements, SweepResults, SweepRow, SweepRun, SweepSummary};
+use std::time::Duration;
+
+use super::{SweepResults, SweepRow, SweepSummary};
+use crate::measures::{Measure, PeriodSamples, ResultTable, SeedSamples};
 use crate::report::{SweepInfo, sweep_report};
 use crate::spec::{ExperimentFile, SweepGrid};
 
@@ -8,14 +11,28 @@ fn grid(text: &str) -> SweepGrid {
     ExperimentFile::parse("test.toml", text).unwrap().grid(&[]).unwrap()
 }
 
-/// Returns results in which each seed has 100 successful reads. `figures` are the stale reads, the failed reads
-/// and the latency of each configuration.
-fn invented(grid: &SweepGrid, figures: &[(u64, u64, Option<f64>)]) -> SweepResults {
-    let measured = figures.iter().map(|&(stale, failed_reads, mean_ms)| {
-        let run = |seed| SweepRun { seed, reads: 100, stale, failed_reads, mean_ms, ..SweepRun::default() };
-        Measurements { runs: grid.sampling.seeds.range().map(run).collect(), ..Measurements::default() }
+/// Returns the results of two seeds that each have 100 successful reads, which take `mean_ms`, and the samples of `add`.
+fn two_seeds(stale: u64, mean_ms: Option<u64>, add: impl Fn(&mut PeriodSamples)) -> ResultTable {
+    let seed = |seed| {
+        let mut samples = SeedSamples::new(Some(seed), &[], Measure::ALL.into());
+        let period = samples.at(Duration::ZERO);
+        for read in 0..100 {
+            period.record(Measure::Stale, Some(read < stale));
+            period.record_outcome(false, Some(false));
+            mean_ms.inspect(|ms| period.record_latency(false, ms * 1_000_000, false));
+        }
+        add(period);
+        samples
+    };
+    (1..=2).map(seed).collect()
+}
+
+/// `figures` are the stale reads, the failed reads and the latency of each configuration.
+fn invented(grid: &SweepGrid, figures: &[(u64, u64, Option<u64>)]) -> SweepResults {
+    let tables = figures.iter().map(|&(stale, failed, mean_ms)| {
+        two_seeds(stale, mean_ms, |period| (0..failed).for_each(|_| period.record_outcome(false, Some(true))))
     });
-    SweepResults::new(grid, measured.enumerate())
+    SweepResults::new(grid, tables.enumerate())
 }
 
 #[test]
@@ -41,30 +58,33 @@ fn cache_key_depends_only_on_the_settings_that_affect_a_run() {
 
 #[test]
 fn percentiles_among_timeouts_are_marked_as_lower_bounds() {
-    let stats = LatencyStats::new([vec![2.0; 490], vec![1000.0; 10]].concat(), 10);
-    let measured = Measurements { read: stats, read_service: stats, ..Measurements::default() };
-    let results = SweepResults::new(&grid(""), [(0, measured)]);
+    let table = two_seeds(0, Some(2), |period| {
+        (0..100).for_each(|read| {
+            period.record_latency(false, if read < 4 { 1_000_000_000 } else { 2_000_000 }, read < 4)
+        });
+    });
+    let results = SweepResults::new(&grid(""), [(0, table)]);
     let summary = SweepSummary::of(&results);
-    let cells = summary.cells(&summary.conditions[0].rows[0]);
-    assert_eq!(cells[3..5], ["2.0 / 2.0", ">= 1000 / 1000"]);
+    let (_, rows) = &summary.tables(&summary.conditions[0])[1];
+    assert_eq!(rows[0].1[..3], ["2.00 ms", "22.0 ms", ">= 1.00 s"]);
 }
 
 #[test]
-fn csv_begins_with_the_common_settings_and_ends_with_the_axes() {
+fn csv_names_the_configuration_and_its_swept_settings() {
     let grid = grid("links.latency = '2ms'\n[sweep]\nseeds = 2\nr = ['one']\nlinks.drop = [0, 0.1]");
-    let csv = invented(&grid, &[(5, 1, Some(4.0))]).to_csv();
-    let (header, row) = csv.split_once('\n').unwrap();
-    assert!(header.starts_with(
-        "nodes,n,consistency,write_consistency,clients,pattern,latency,drop,reads,stale,stale_rate,"
-    ));
-    assert!(header.ends_with(",links.drop"), "{header}");
-    assert!(row.starts_with("4,3,one,one,64,,2ms,0,200,10,0.05,"), "{row}");
+    let csv = invented(&grid, &[(5, 1, Some(4))]).to_csv();
+    assert!(csv.starts_with("configuration,links.drop,seed,phase,measure,value,"), "{csv}");
+    assert!(
+        csv.contains("\nlinks.drop=0,0,all,all,stale,0.05,")
+            && csv.contains(",0,2,all,stale,0.05,,,5,0,100,"),
+        "{csv}"
+    );
 }
 
 #[test]
 fn sweep_records_its_settings_as_a_single_run_does() {
     let grid = grid("replication = { r = 1, w = 2 }\nsweep.seeds = 2");
-    let line = invented(&grid, &[(5, 1, Some(4.0))]).to_json_lines();
+    let line = invented(&grid, &[(5, 1, Some(4))]).to_json_lines();
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     let mut run = grid.points[0].spec.experiment(0).unwrap().configuration;
     run["writes_until"] = "end".into();
@@ -74,8 +94,8 @@ fn sweep_records_its_settings_as_a_single_run_does() {
 #[test]
 fn choices_compete_only_within_a_condition_and_cannot_win_by_failing() {
     let grid = grid("[sweep]\nseeds = 2\nlinks.drop = [0, 0.1]\nr = [1, 2, 3]");
-    let lossless = [(9, 0, Some(1.0)), (0, 0, Some(2.0)), (0, 0, Some(3.0))];
-    let lossy = [(20, 0, Some(9.0)), (5, 50, Some(8.0)), (0, 0, None)];
+    let lossless = [(9, 0, Some(1)), (0, 0, Some(2)), (0, 0, Some(3))];
+    let lossy = [(20, 0, Some(9)), (5, 50, Some(8)), (0, 0, None)];
     let results = invented(&grid, &[lossless, lossy].concat());
     let summary = SweepSummary::of(&results);
     let optimal: Vec<bool> = summary.rows().map(|row| row.is_pareto_optimal).collect();
@@ -83,20 +103,18 @@ fn choices_compete_only_within_a_condition_and_cannot_win_by_failing() {
 
     let info = SweepInfo { name: "a & b", command: "chinwag sweep <x>", file: "", program: "chinwag" };
     let page = sweep_report(&summary, info);
-    for text in ["a &amp; b", "&lt;x&gt;", "Staleness and latency", "Stale reads by R"] {
+    for text in ["a &amp; b", "&lt;x&gt;", "Staleness and latency", "stale reads by R"] {
         assert!(page.contains(text), "{text}");
     }
 }
 
 #[test]
 fn choice_that_did_not_serve_its_workload_is_marked_and_never_optimal() {
-    let healthy = SweepRun { reads: 100, writes: 100, mean_ms: Some(1.0), ..SweepRun::default() };
-    let runs = [
-        SweepRun { stale: 9, mean_ms: Some(5.0), ..healthy },
-        SweepRun { writes: 0, failed_writes: 5, ..healthy },
-        SweepRun { unsent: 201, ..healthy },
+    let measured = [
+        two_seeds(9, Some(5), |_| {}),
+        two_seeds(0, Some(1), |period| period.record_outcome(true, Some(true))),
+        two_seeds(0, Some(1), |period| period.record(Measure::Unsent, Some(true))),
     ];
-    let measured = runs.map(|run| Measurements { runs: vec![run; 2], ..Measurements::default() });
     let results = SweepResults::new(&grid("sweep.r = [1, 2, 3]"), measured.into_iter().enumerate());
     let summary = SweepSummary::of(&results);
     assert_eq!(Vec::from_iter(summary.rows().map(SweepRow::marked_name)), ["R=1 *", "R=2 ?", "R=3 ?"]);

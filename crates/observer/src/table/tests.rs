@@ -29,9 +29,10 @@ fn one_column_per_level() {
     ] {
         assert!(rows.iter().any(|row| *row == expected), "{expected:?} is missing in\n{text}");
     }
-    assert!(text.contains("\nConvergence: 812 ms after writes stopped (50 % of keys within -, 99 % within -)\nNo invariant was violated.\n"), "{text}");
-
-    assert!(text.contains("\nDivergent keys: mean 8.33 %, max 25.0 %\n"), "{text}");
+    assert!(
+        text.contains("\nDivergent keys: mean 8.33 %, max 25.0 %\nNo invariant was violated.\n"),
+        "{text}"
+    );
 
     let ends: Vec<usize> = text.lines().take(2).map(str::len).collect();
     assert_eq!(ends[0], ends[1], "columns end alike:\n{text}");

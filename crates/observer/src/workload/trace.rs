@@ -256,10 +256,14 @@ impl TraceCursor {
 }
 
 impl WorkloadPlan {
-    /// Makes the puts of a trace blind if a put overwrites any value, and therefore needs no context.
-    pub(crate) fn set_data_model(&mut self, model: DataModel) {
-        if self.trace.is_some() && model == DataModel::Register {
-            self.workload.context_share = 0.0;
+    /// Makes puts blind if a put overwrites any value, and therefore needs no context. A read-modify-write keeps its read,
+    /// unless it is part of a trace.
+    pub(crate) fn set_data_model(&mut self, model: DataModel, compare_and_set: bool) {
+        let workload = &mut self.workload;
+        if model == DataModel::Register && self.trace.is_some() {
+            workload.context_share = 0.0;
+        } else if model == DataModel::Register && !compare_and_set {
+            workload.context_share *= std::mem::replace(&mut workload.read_modify_writes, 1.0);
         }
     }
 

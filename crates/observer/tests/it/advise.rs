@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
+use chinwag_history::statistics::Proportion;
 use chinwag_observer::advise::AdviceVerdict::{Inconclusive, Meets, Misses};
 use chinwag_observer::advise::{
     AdviceQuery, AdviceVerdict, CandidateResult, InconclusiveReason, QuorumCandidate,
 };
+use chinwag_observer::measures::{Measure, ResultTable, SeedResults};
 use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
-use chinwag_observer::sweep::{Measurements, ProbeResults, SweepRun};
+use chinwag_observer::sweep::ProbeResults;
 
 const SLOW_LINKS: &str = "duration = '500ms'\ntopology.nodes = 3\nlinks.latency = '20ms'";
 const R1_W1: QuorumCandidate =
@@ -26,14 +28,14 @@ pub(crate) fn query(text: &str, target_freshness: f64, within_ms: u64) -> Advice
 }
 
 /// Evaluates a candidate from five runs.
-pub(crate) fn probe(query: &AdviceQuery, [n, r, w]: [u8; 3]) -> (CandidateResult, Measurements) {
+pub(crate) fn probe(query: &AdviceQuery, [n, r, w]: [u8; 3]) -> (CandidateResult, ResultTable) {
     let candidate = QuorumCandidate { n, r, w, first_replica: false, max_staleness: None };
     let measured = (1..=5).map(|seed| query.configuration(candidate).sample(seed).unwrap()).collect();
     (query.evaluate(candidate, &measured), measured)
 }
 
 /// Returns a run with 200 probes and 1,000 reads.
-fn run(stale_probes: u64, stale_reads: u64, predicted: f64) -> SweepRun {
+fn run(stale_probes: u64, stale_reads: u64, predicted: f64) -> SeedResults {
     let results = ProbeResults {
         probes: 200,
         fresh_probes: 200 - stale_probes,
@@ -41,7 +43,23 @@ fn run(stale_probes: u64, stale_reads: u64, predicted: f64) -> SweepRun {
         single_replica_reads: 0,
         predicted: Some(predicted),
     };
-    SweepRun { reads: 1000, freshness: Some(results), ..SweepRun::default() }
+    let mut seed = SeedResults { freshness: Some(results), ..SeedResults::default() };
+    seed.figures.whole_run.insert(Measure::Stale, Proportion::new(0, 1000).into());
+    seed
+}
+
+/// Returns a run in which two thirds of the reads have failed.
+fn overloaded_run() -> SeedResults {
+    let mut seed = run(0, 0, 1.0);
+    seed.figures.whole_run.insert(Measure::FailedReads, Proportion::new(2000, 3000).into());
+    seed
+}
+
+fn table(seeds: Vec<SeedResults>) -> ResultTable {
+    let reads: Proportion = seeds.iter().map(|seed| seed.figure(Measure::Stale).proportion()).sum();
+    let mut table = ResultTable { seeds, ..ResultTable::default() };
+    table.all_seeds.whole_run.insert(Measure::Stale, reads.into());
+    table
 }
 
 #[cfg(feature = "long")]
@@ -75,7 +93,7 @@ fn only_a_candidate_with_stale_probes_gets_a_second_look() {
                 runs.push(run((runs.len() < stale).into(), 0, 1.0));
             }
         }
-        let result = query.evaluate(R1_W1, &Measurements { runs, ..Measurements::default() });
+        let result = query.evaluate(R1_W1, &table(runs));
         assert_eq!((result.probes, result.verdict), (probes, Meets));
     }
 }
@@ -107,8 +125,14 @@ fn run_distinguishes_sufficient_from_insufficient_quorums() {
     ] {
         let query = query(&format!("{SLOW_LINKS}\nworkload = {workload}"), 0.8, 0);
         let (one, measured) = probe(&query, [3, 1, 1]);
-        assert_eq!((one.verdict, one.availability, one.tolerated_failures), (Misses, Some(1.0), 2));
-        assert!(one.probes * 7 < measured.failed().n, "the probes add little load: {one:?}");
+        let failed = measured.figure(Measure::Failed);
+        assert_eq!(
+            (one.verdict, failed.count, one.tolerated_failures),
+            (Misses, Some(0), 2),
+            "{workload}: {:?}",
+            one.fresh
+        );
+        assert!(one.probes * 7 < failed.n, "the probes add little load: {one:?}");
         let (overlapping, _) = probe(&query, [3, 3, 1]);
         assert_eq!((overlapping.fresh, overlapping.verdict), (Some(1.0), Meets), "{overlapping:?}");
     }
@@ -139,19 +163,18 @@ fn session_guarantee_makes_r1_fresh_only_in_the_session_of_the_writer() {
     };
     let (result, measured) = with_guarantee("probe");
     assert_eq!((result.fresh, result.verdict), (Some(1.0), Meets));
-    assert!(measured.read.p50_ms >= Some(40.0), "{measured:?}");
+    assert!(measured.figure(Measure::ReadP50Ms).value >= Some(40.0), "{measured:?}");
     assert_eq!(with_guarantee("mixed").0.verdict, Misses);
 }
 
 #[test]
 fn missing_or_disagreeing_evidence_is_inconclusive() {
-    let verdict =
-        |runs| query("", 0.9, 0).evaluate(R1_W1, &Measurements { runs, ..Measurements::default() }).verdict;
+    let verdict = |runs| query("", 0.9, 0).evaluate(R1_W1, &table(runs)).verdict;
     assert_eq!(verdict(vec![run(2, 10, 0.99); 10]), Meets);
     assert_eq!(verdict(vec![run(60, 0, 1.0); 10]), Misses, "the model has no faults");
     for (runs, reason) in [
-        (vec![SweepRun { failed_reads: 2000, ..run(0, 0, 1.0) }; 10], InconclusiveReason::WorkloadNotServed),
-        (vec![SweepRun::default(); 10], InconclusiveReason::NoProbes),
+        (vec![overloaded_run(); 10], InconclusiveReason::WorkloadNotServed),
+        (vec![SeedResults::default(); 10], InconclusiveReason::NoProbes),
         (vec![run(20, 0, 1.0); 10], InconclusiveReason::IntervalContainsTarget),
         (vec![run(0, 540, 1.0); 10], InconclusiveReason::WorkloadDisagrees),
         (vec![run(0, 0, 0.42); 10], InconclusiveReason::PredictionDisagrees),
@@ -162,16 +185,8 @@ fn missing_or_disagreeing_evidence_is_inconclusive() {
 }
 
 #[test]
-fn failed_reads_and_writes_lower_availability() {
-    let run = SweepRun { reads: 60, failed_reads: 30, writes: 90, failed_writes: 20, ..run(0, 0, 1.0) };
-    let measured = Measurements { runs: vec![run], ..Measurements::default() };
-    let result = query("", 0.9, 0).evaluate(R1_W1, &measured);
-    assert_eq!((result.fresh, result.availability), (Some(1.0), Some(0.75)));
-}
-
-#[test]
 fn only_candidates_near_the_target_get_more_seeds() {
-    let overloaded = vec![SweepRun { failed_reads: 1_000_000, ..run(0, 0, 1.0) }; 3];
+    let overloaded = vec![overloaded_run(); 3];
     assert!(query("duration = '1s'", 0.999, 1).next_batch(&overloaded).is_none());
     let mut query = query("", 0.99, 0);
     query.sampling.precision = "0.3%".parse().ok();

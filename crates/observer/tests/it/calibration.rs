@@ -8,6 +8,7 @@ mod cluster;
 mod intervals;
 mod inventory;
 mod load;
+mod losses;
 mod models;
 mod network;
 mod node_metrics;
@@ -19,6 +20,7 @@ mod table;
 mod true_states;
 
 use chinwag_observer::experiment::{ExperimentResults, RunOptions};
+use chinwag_observer::measures::ResultTable;
 use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::summary::RunSummary;
 
@@ -31,4 +33,9 @@ fn simulate(text: &str, seed: u64) -> ExperimentResults {
 /// Returns the summary from which every output of a run is rendered.
 fn summarize(results: &ExperimentResults) -> RunSummary {
     results.summarize("calibration".to_owned(), String::new())
+}
+
+/// Returns the table of results of one run.
+fn tabulate(results: &ExperimentResults) -> ResultTable {
+    ResultTable::from_iter([results.samples()])
 }

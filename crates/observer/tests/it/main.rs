@@ -13,6 +13,7 @@ mod calibration;
 mod connections;
 mod doubles;
 mod experiment;
+mod settings;
 mod shrink;
 mod stored_state;
 mod swarm;

@@ -1,22 +1,31 @@
 //! Tests that simulate the configurations of short sweeps.
 
-use chinwag_history::statistics::{Rate, pool_over_seeds};
+use std::time::Duration;
+
+use chinwag_observer::measures::{Measure, ResultTable, SeedSamples};
 use chinwag_observer::report::{SweepInfo, sweep_report};
 use chinwag_observer::spec::{ExperimentFile, SweepGrid};
-use chinwag_observer::sweep::{Measurements, RunSamples, SweepResults, SweepRun, SweepSummary};
+use chinwag_observer::sweep::{SweepResults, SweepSummary};
 
 fn grid(text: &str) -> SweepGrid {
     ExperimentFile::parse("test.toml", text).unwrap().grid(&[]).unwrap()
 }
 
-fn simulate(text: &str) -> Vec<Measurements> {
+fn simulate(text: &str) -> Vec<ResultTable> {
     let grid = grid(text);
-    let run = |point, seed| RunSamples::from(grid.configuration(point).simulate(seed).unwrap());
+    let run = |point, seed| grid.configuration(point).sample(seed).unwrap();
     grid.points.iter().map(|point| (1..=2).map(|seed| run(point, seed)).collect()).collect()
 }
 
-fn stale(measured: &Measurements) -> Rate {
-    pool_over_seeds(&measured.stale_by_seed())
+fn value(results: &ResultTable, measure: Measure) -> Option<f64> {
+    results.figure(measure).value
+}
+
+/// Returns the samples of a seed with 100 reads.
+fn invented_seed(stale: u64) -> SeedSamples {
+    let mut samples = SeedSamples::new(None, &[], Measure::ALL.into());
+    (0..100).for_each(|read| samples.at(Duration::ZERO).record(Measure::Stale, Some(read < stale)));
+    samples
 }
 
 #[test]
@@ -56,9 +65,8 @@ fn report_opens_with_the_trade_off_and_plots_only_the_figures_that_change() {
         ),
     ] {
         let grid = grid(&format!("[sweep]\nseeds = 2\nr = ['one', 'all']\n{axis}"));
-        let runs =
-            [2, 9, 20, 0, 1, 1].map(|stale| vec![SweepRun { reads: 100, stale, ..SweepRun::default() }; 10]);
-        let measured = runs.map(|runs| Measurements { runs, ..Measurements::default() });
+        let measured =
+            [2, 9, 20, 0, 1, 1].map(|stale| ResultTable::from_iter(vec![invented_seed(stale); 10]));
         let results = SweepResults::new(&grid, measured.into_iter().enumerate());
         let info = SweepInfo { name: "", command: "", file: "", program: "" };
         let page = sweep_report(&SweepSummary::of(&results), info);
@@ -81,7 +89,10 @@ fn latency_is_weighted_by_the_numbers_of_reads_and_writes() {
         "duration = '1s'\ntopology.nodes = 3\nlinks.latency = '20ms'\nreplication = { r = 1, write_consistency = 3 }\n\
          workload = { reads = 0.9, rate = 50, records = 3 }",
     )[0];
-    assert!(measured.mean_ms().unwrap().mean < measured.write.mean_ms.unwrap() / 3.0, "{measured:?}");
+    assert!(
+        value(measured, Measure::MeanMs) < value(measured, Measure::WriteMeanMs).map(|ms| ms / 3.0),
+        "{measured:?}"
+    );
 }
 
 /// The only client sends each read at the simulated instant at which its previous write is acknowledged. Its path
@@ -93,9 +104,9 @@ fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
                 step = [{ at = '0s', links = { from = 'node1', to = 'node2', latency = '12ms' } }]\n\
                 workload = { workload = 'a', arrivals = 'closed', clients = 1, routing = 'roaming', records = 1 }\n";
     let measured = simulate(&format!("{base}sweep = {{ kind = ['siblings', 'lww'], r = [1, 2] }}"));
-    let has_stale: Vec<bool> = measured.iter().map(|it| stale(it).count > 0).collect();
+    let has_stale: Vec<bool> = measured.iter().map(|it| value(it, Measure::Stale) > Some(0.0)).collect();
     assert_eq!(has_stale, [true, false, true, false], "{measured:?}");
-    assert_eq!(measured[0].read.p99_ms, None, "too few reads");
+    assert_eq!(value(&measured[0], Measure::ReadP99Ms), None, "too few reads");
     assert_eq!(
         simulate(&format!("{base}replication.r = 2")),
         measured[1..2],
@@ -103,7 +114,11 @@ fn closed_loop_reads_miss_their_own_writes_unless_quorums_overlap() {
     );
 
     let registers = &simulate(&format!("{base}replication.kind = 'register'"))[0];
-    assert_eq!((stale(registers).rate, registers.failed().rate), (Some(0.0), Some(0.0)), "{registers:?}");
+    assert_eq!(
+        [Measure::Stale, Measure::Failed].map(|it| value(registers, it)),
+        [Some(0.0); 2],
+        "{registers:?}"
+    );
 }
 
 #[test]
@@ -113,8 +128,9 @@ fn short_outage_fails_requests_without_delaying_the_later_ones() {
          workload = { workload = 'a', rate = 50, clients = 3, routing = 'pinned', records = 3 }\n\
          step = [{ at = '100ms', crash = 'node1' }, { at = '900ms', restart = 'node1' }]",
     )[0];
-    assert!(measured.failed().count > 0, "{measured:?}");
+    assert!(value(measured, Measure::Failed) > Some(0.0), "{measured:?}");
     // The outage is shorter than the timeout, so the failures are early errors.
-    assert!(!measured.read.p99_is_lower_bound && !measured.write_service.p99_is_lower_bound, "{measured:?}");
-    assert!(measured.read.mean_ms < measured.read_service.mean_ms.map(|mean| mean + 1.0), "{measured:?}");
+    assert!(measured.rows().all(|row| !row.figure.is_lower_bound), "{measured:?}");
+    let service_ms = value(measured, Measure::ReadServiceP50Ms);
+    assert!(value(measured, Measure::ReadP50Ms) < service_ms.map(|ms| ms + 1.0), "{measured:?}");
 }

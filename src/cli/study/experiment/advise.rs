@@ -4,16 +4,18 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chinwag_history::text::{milliseconds, percent};
+use chinwag_history::text::percent;
 use chinwag_node::membership::N_MAX;
 use chinwag_observer::advise::{AdviceQuery, AdviceVerdict, CandidateResult, QuorumCandidate};
 use chinwag_observer::batch::AdviceError;
+use chinwag_observer::measures::Measure;
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, RunFile, locate, read_summaries};
 use chinwag_observer::spec::{ExperimentFile, TimeOrOff};
 use serde_json::json;
 
 use super::batch::{TrialArgs, print_totals, with_progress};
 use super::file;
+use super::measures::MeasuresArgs;
 use super::settings::{SettingsArgs, quote};
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -83,6 +85,9 @@ pub(crate) struct AdviseCommand {
 
     #[command(flatten)]
     trials: TrialArgs,
+
+    #[command(flatten)]
+    measures: MeasuresArgs,
 
     #[command(flatten)]
     output: OutputArgs,
@@ -183,11 +188,12 @@ impl AdviseCommand {
             )?;
         } else {
             output::print(&format!(
-                "{}\n{}{}{}Simulated nodes: {nodes}\n",
+                "{}\n{}{}{}Simulated nodes: {nodes}\n{}",
                 self.recommendation(&query, chosen),
                 results_table(&tried, self.fresh),
                 legend(&tried),
                 query.describe_conditions(&tried),
+                self.measures.tables(tried.iter().map(|it| (it.candidate.to_string(), &it.results))),
             ))?;
         }
         Ok(exit_status(&tried))
@@ -243,7 +249,7 @@ impl AdviseCommand {
     fn recommendation(&self, query: &AdviceQuery, chosen: Option<&CandidateResult>) -> String {
         let within = humantime::format_duration(self.within);
         let target = format!("{} % of reads fresh {within} after a write", query.target_percent());
-        let Some(CandidateResult { candidate, single_replica_reads, availability, .. }) = chosen else {
+        let Some(CandidateResult { candidate, single_replica_reads, results, .. }) = chosen else {
             return format!("No choice was shown to keep {target}.\n");
         };
         let QuorumCandidate { n, r, w, max_staleness, .. } = *candidate;
@@ -254,15 +260,17 @@ impl AdviseCommand {
                 TimeOrOff(Some(bound))
             )
         });
-        let failures = availability.filter(|&share| share < 1.0).map(|share| {
-            format!(
-                "That covers only successful reads: {} of the requests failed.\n",
-                percent(Some(1.0 - share))
-            )
+        let costs = [
+            (Measure::Failed, "That covers only successful reads: ", " of the requests failed.\n"),
+            (Measure::Lost, "With this choice, ", " of the acknowledged writes were lost.\n"),
+        ];
+        let costs = costs.map(|(measure, before, after)| {
+            let figure = Some(results.figure(measure)).filter(|it| it.count > Some(0));
+            figure.map(|it| format!("{before}{}{after}", measure.format(it))).unwrap_or_default()
         });
         format!(
             "{candidate} with strict quorums (--strict) keeps {target}.\n{}{}{}\nTo repeat this measurement: {}\n",
-            failures.unwrap_or_default(),
+            costs.concat(),
             bounded.unwrap_or_default(),
             fault_tolerance([n, r, w]),
             self.replay_command(query, candidate)
@@ -327,7 +335,8 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
         "95 % interval",
         "read p99",
         "write p99",
-        "availability",
+        "failed",
+        "lost",
         "tolerates",
         "probes",
         "workload",
@@ -339,10 +348,7 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let percent =
             |fraction: Option<f64>| or_dash(fraction.map(|fraction| format!("{} %", digits(fraction))));
-        let latency = |time: Option<f64>, is_lower_bound| {
-            let mark = if is_lower_bound { ">= " } else { "" };
-            or_dash(time.map(|time| format!("{mark}{}", milliseconds(Some(time)))))
-        };
+        let figure = |measure: Measure| measure.format(result.results.figure(measure));
         let verdict = match result.verdict {
             AdviceVerdict::Meets => "meets",
             AdviceVerdict::Misses => "misses",
@@ -360,9 +366,10 @@ fn results_table(tried: &[CandidateResult], target: f64) -> String {
             format!("{verdict}{}", if result.precision_reached == Some(false) { " !" } else { "" }),
             percent(result.fresh),
             format!("{} - {} %", digits(result.low), digits(result.high)),
-            latency(result.read_p99_ms, result.read_p99_is_lower_bound),
-            latency(result.write_p99_ms, result.write_p99_is_lower_bound),
-            percent(result.availability),
+            figure(Measure::ReadP99Ms),
+            figure(Measure::WriteP99Ms),
+            figure(Measure::Failed),
+            figure(Measure::Lost),
             format!("{} down", result.tolerated_failures),
             result.probes.to_string(),
             percent(result.workload_fresh),
@@ -390,7 +397,10 @@ fn legend(tried: &[CandidateResult]) -> String {
             AdviceVerdict::Meets | AdviceVerdict::Misses => {}
         }
     }
-    if tried.iter().any(|result| result.read_p99_is_lower_bound || result.write_p99_is_lower_bound) {
+    let percentiles = |result: &CandidateResult| {
+        [Measure::ReadP99Ms, Measure::WriteP99Ms].map(|it| result.results.figure(it))
+    };
+    if tried.iter().flat_map(percentiles).any(|figure| figure.is_lower_bound) {
         text += ">= marks a percentile that falls among timeouts, so the time is a lower bound.\n";
     }
     if tried.iter().any(|result| result.precision_reached == Some(false)) {
@@ -408,8 +418,8 @@ fn percent_with_decimals(fraction: f64, decimals: u8) -> String {
 
 #[cfg(test)]
 mod tests {
+    use chinwag_observer::measures::{Figure, ResultTable};
     use chinwag_observer::spec::SamplingPlan;
-    use chinwag_observer::sweep::{LatencyStats, Measurements};
 
     use super::*;
 
@@ -425,8 +435,10 @@ mod tests {
             sampling: SamplingPlan { precision, ..SamplingPlan::default() },
         };
         let candidate = query.candidates(1)[0];
-        let read = LatencyStats { p99_ms: Some(1000.0), p99_is_lower_bound: true, ..LatencyStats::default() };
-        let tried = [query.evaluate(candidate, &Measurements { read, ..Measurements::default() })];
+        let mut results = ResultTable::default();
+        let among_timeouts = Figure { value: Some(1000.0), is_lower_bound: true, ..Figure::default() };
+        results.all_seeds.whole_run.insert(Measure::ReadP99Ms, among_timeouts);
+        let tried = [query.evaluate(candidate, &results)];
         assert_eq!(exit_status(&tried), Exit::Undecided);
         let table = results_table(&tried, 0.9);
         assert!(table.contains(">= 1.00 s") && table.contains("inconclusive !"), "{table}");

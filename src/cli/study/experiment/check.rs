@@ -185,7 +185,7 @@ impl CheckCommand {
         let imported = import::read_with_initial(source, self.initial.as_deref());
         let log =
             imported.map_err(|source| CheckError::Import { path: name, source })?.widened(clock_bound_ns);
-        let history = CompactHistory::from_history(&log.history());
+        let history = log.compact_history();
         let settings = log.settings(&self.settings(log.model));
         self.write_reads(&history, &settings)?;
         Ok(check_imported(&log, &history, &settings))

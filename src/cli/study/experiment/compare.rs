@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use chinwag_observer::compare::{ComparedRun, Comparison};
+use chinwag_observer::measures::Measure;
 use chinwag_observer::report::comparison_report;
 use chinwag_observer::summary::RunSummary;
 
+use super::measures::MeasuresArgs;
 use super::runs::read_summaries;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
@@ -14,8 +16,8 @@ use crate::cli::study::report_path::report_path;
 
 /// Compare finished experiments
 ///
-/// The first run is the baseline. The command shows how the stale reads, failed requests and latency of the
-/// other runs differ from the baseline, and which differences are statistically significant. It also lists
+/// The first run is the baseline. The command shows how the stale reads, failed requests, lost writes and latency of
+/// the other runs differ from the baseline, and which differences are statistically significant. It also lists
 /// the settings that differ. Significance is judged from the variation between seeds, so the experiments
 /// must have run with `--repeat 5` or more.
 ///
@@ -31,6 +33,9 @@ pub(crate) struct CompareCommand {
     /// directory of runs, the latest run is used
     #[arg(value_name = "RUN", required = true)]
     runs: Vec<PathBuf>,
+
+    #[command(flatten)]
+    measures: MeasuresArgs,
 
     /// Print the comparison as JSON
     #[arg(long)]
@@ -69,7 +74,7 @@ impl CompareCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         let summaries = self.runs.iter().map(|run| read_summaries(run)).collect::<Result<_, _>>()?;
         let labels = labels(&self.runs);
-        let comparison = compare(&labels, summaries)?;
+        let comparison = compare(&labels, summaries, &self.measures.measures)?;
         if let Some(path) = self.html {
             let page = comparison_report(&labels.join(" vs. "), &comparison);
             fs::write(&path, page).map_err(|source| CompareError::Write { path, source })?;
@@ -84,7 +89,11 @@ impl CompareCommand {
 }
 
 /// Compares runs, each of which has a label and one summary per treatment.
-fn compare(labels: &[String], summaries: Vec<Vec<RunSummary>>) -> Result<Comparison, CompareError> {
+fn compare(
+    labels: &[String],
+    summaries: Vec<Vec<RunSummary>>,
+    measures: &[Measure],
+) -> Result<Comparison, CompareError> {
     let is_single_run = labels.len() == 1;
     let mut runs = Vec::new();
     for (label, treatments) in labels.iter().zip(summaries) {
@@ -97,9 +106,9 @@ fn compare(labels: &[String], summaries: Vec<Vec<RunSummary>>) -> Result<Compari
         return Err(CompareError::SingleTreatment);
     }
     if is_single_run || runs.len() == labels.len() {
-        return Ok(Comparison::new(runs));
+        return Ok(Comparison::new(runs, measures));
     }
-    let comparison = Comparison::by_treatment(runs);
+    let comparison = Comparison::by_treatment(runs, measures);
     if comparison.groups.is_empty() {
         return Err(CompareError::NoCommonTreatment(comparison.unpaired));
     }

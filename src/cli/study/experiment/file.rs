@@ -9,7 +9,7 @@ use chinwag_observer::spec::ExperimentFile;
 use crate::cli::failure::{CliError, Diagnostic};
 
 /// Every scenario in `scenarios/`, by file stem.
-const BUILT_IN: [(&str, &str); 22] = [
+const BUILT_IN: [(&str, &str); 23] = [
     ("bounded-staleness", include_str!("../../../../scenarios/bounded-staleness.toml")),
     ("calm", include_str!("../../../../scenarios/calm.toml")),
     ("churn", include_str!("../../../../scenarios/churn.toml")),
@@ -21,6 +21,7 @@ const BUILT_IN: [(&str, &str); 22] = [
     ("five-regions", include_str!("../../../../scenarios/five-regions.toml")),
     ("growth", include_str!("../../../../scenarios/growth.toml")),
     ("halves", include_str!("../../../../scenarios/halves.toml")),
+    ("lost-disk", include_str!("../../../../scenarios/lost-disk.toml")),
     ("nemesis", include_str!("../../../../scenarios/nemesis.toml")),
     ("one-way", include_str!("../../../../scenarios/one-way.toml")),
     ("outage", include_str!("../../../../scenarios/outage.toml")),

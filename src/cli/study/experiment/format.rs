@@ -13,7 +13,7 @@ use crate::cli::failure::Diagnostic;
 pub(crate) enum ResultsFormat {
     /// The full summary, as described in docs/reference/summary.md
     Json,
-    /// One row per consistency level and metric, with its confidence interval
+    /// One row per consistency level, seed, phase and measure
     Csv,
     /// Prometheus text format, for a Pushgateway or a textfile collector
     Prometheus,

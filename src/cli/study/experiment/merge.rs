@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use chinwag_observer::results::{MergeShardsError, ShardResults, merge_shards};
 
+use super::measures::MeasuresArgs;
 use super::{soak, sweep};
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -27,6 +28,9 @@ pub(crate) struct MergeCommand {
     /// Directory for the report of a sweep [default: chinwag-out/NAME]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+
+    #[command(flatten)]
+    measures: MeasuresArgs,
 
     #[command(flatten)]
     output: OutputArgs,
@@ -55,7 +59,9 @@ impl Diagnostic for MergeShardsError {
 impl MergeCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         match merge_shards(&self.shards)? {
-            ShardResults::Sweep(report) => sweep::publish(&report, self.out.as_deref(), &self.output),
+            ShardResults::Sweep(report) => {
+                sweep::publish(&report, self.out.as_deref(), &self.measures, &self.output)
+            }
             ShardResults::Soak(_) if self.output.json => Err(JsonForSoakError.into()),
             ShardResults::Soak(report) => soak::print_report(&report),
         }

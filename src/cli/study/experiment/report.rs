@@ -7,6 +7,7 @@ use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, report_page};
 
 use super::exit_for_summaries;
 use super::format::ResultsFormat;
+use super::measures::MeasuresArgs;
 use super::runs::read_summaries;
 use super::threshold::ThresholdArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -42,6 +43,9 @@ pub(crate) struct ReportCommand {
     html: Option<PathBuf>,
 
     #[command(flatten)]
+    measures: MeasuresArgs,
+
+    #[command(flatten)]
     thresholds: ThresholdArgs,
 }
 
@@ -68,7 +72,7 @@ impl ReportCommand {
         }
         output::print(&match self.json.then_some(ResultsFormat::Json).or(self.format) {
             Some(format) => format.render(&summaries)?,
-            None => overview(&summaries),
+            None => overview(&summaries) + &self.measures.tables_of_runs(&summaries),
         })?;
         self.thresholds.apply(&summaries, exit_for_summaries(&summaries))
     }

@@ -60,6 +60,7 @@ const FLAGS: [(&str, &[Flag]); 3] = [
             flag("read-repair", "read_repair", Named("WHEN")),
             flag("hinted-handoff", "hinted_handoff", Named("SWITCH")),
             flag("hint-window", "hint_window", Named("TIME")),
+            flag("hint-period", "hint_period", Named("TIME")),
             flag("anti-entropy", "anti_entropy", Named("TIME")),
             flag("catch-up", "catch_up", Named("SWITCH")),
             flag("require-convergence", "require_convergence", Implied("true")),

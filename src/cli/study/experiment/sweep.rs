@@ -11,6 +11,7 @@ use chinwag_observer::sweep::{SweepRow, SweepSummary};
 
 use super::batch::{TrialArgs, print_totals, with_progress};
 use super::file;
+use super::measures::MeasuresArgs;
 use super::settings::{SettingsArgs, quote};
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Exit};
@@ -67,6 +68,9 @@ pub(crate) struct SweepCommand {
     out: Option<PathBuf>,
 
     #[command(flatten)]
+    measures: MeasuresArgs,
+
+    #[command(flatten)]
     output: OutputArgs,
 
     #[command(flatten)]
@@ -92,7 +96,9 @@ impl SweepCommand {
         print_totals(&runner);
         let report =
             SweepReport { name, command: self.replay_command(), file_text: file.text().to_owned(), results };
-        let Some(writer) = writer else { return publish(&report, Some(&directory), &self.output) };
+        let Some(writer) = writer else {
+            return publish(&report, Some(&directory), &self.measures, &self.output);
+        };
         output::print_stderr(&format!("Shard {shard} is complete. {}", report.results.describe_sampling()));
         let path = writer.write(&ShardResults::Sweep(report))?;
         output::print(&format!("{}\n", path.display()))?;
@@ -111,9 +117,12 @@ impl SweepCommand {
 pub(super) fn publish(
     report: &SweepReport,
     out: Option<&Path>,
+    measures: &MeasuresArgs,
     format: &OutputArgs,
 ) -> Result<Exit, CliError> {
-    let mut text = describe(&SweepSummary::of(&report.results)) + "\n";
+    let mut text = describe(&SweepSummary::of(&report.results));
+    text += &measures.tables(report.results.points.iter().map(|it| (report.results.name(it), &it.results)));
+    text += "\n";
     for path in report.write(&output_directory(out, &report.name))? {
         text += &format!("{}\n", path.display());
     }
@@ -139,15 +148,13 @@ fn describe(summary: &SweepSummary<'_>) -> String {
     };
     let mut text = summary.conclusion() + "\n\n";
     for condition in &summary.conditions {
-        let figures = |headings: &[&str], cells: &dyn Fn(&SweepRow<'_>) -> Vec<String>| {
-            let headings = headings.iter().map(|&heading| (heading, Align::Right));
-            let rows = condition.rows.iter().filter(|row| is_listed(row));
-            let rows = rows.map(|row| [vec![row.marked_name()], cells(row)].concat());
-            table(&Vec::from_iter([("", Align::Left)].into_iter().chain(headings)), &Vec::from_iter(rows))
-        };
-        let main = figures(&summary.headings(), &|row| summary.cells(row).into());
-        let reads = figures(&summary.read_headings(), &|row| summary.read_cells(row));
-        text += format!("{}\n{main}\n{reads}\n", condition.name).trim_start_matches('\n');
+        text += format!("{}\n", condition.name).trim_start_matches('\n');
+        for (headings, rows) in summary.tables(condition) {
+            let headings = headings.iter().map(|heading| (heading.as_str(), Align::Right));
+            let rows = rows.into_iter().filter(|(row, _)| is_listed(row));
+            let rows = Vec::from_iter(rows.map(|(row, cells)| [vec![row.marked_name()], cells].concat()));
+            text += &(table(&Vec::from_iter([("", Align::Left)].into_iter().chain(headings)), &rows) + "\n");
+        }
     }
     if is_abridged {
         text += "The report also lists the choices that are not Pareto-optimal.\n";

@@ -12,7 +12,8 @@ pub(crate) struct ThresholdArgs {
     /// Exit with 5 if this condition on summary.json is true, e.g. 'stale.rate > 0.1%'; may be repeated
     ///
     /// A condition consists of a dotted field path, an operator (`>`, `>=`, `<` or `<=`), and a number with
-    /// an optional unit (%, us, ms or s). If the value was not measured, the condition counts as true.
+    /// an optional unit (%, us, ms or s). If the value was not measured, the condition counts as true. A path may
+    /// begin with a measure of `--measures`, as in `lost.count > 0` or `read_p99_ms.high > 20ms`, and then covers all seeds.
     ///
     /// An experiment has one run (a treatment) for each consistency level that it compares, and the condition
     /// is tested on every run. To test only one run, begin the path with `treatments.` and the run's name, as
@@ -41,7 +42,7 @@ impl ThresholdArgs {
         }
         if self.fail_if.iter().any(|it| summaries.iter().any(|summary| it.covers_only_first_seed(summary))) {
             output::print_stderr(
-                "warning: --fail-if tested only the first seed; the fields of `repetitions` cover all seeds",
+                "warning: --fail-if tested only the first seed; measures such as `failed.value` cover all seeds",
             );
         }
         Ok(exit)

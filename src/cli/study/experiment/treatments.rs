@@ -22,6 +22,7 @@ use super::batch::WorkerArgs;
 use super::display::{ProgressMode, RunDisplays};
 use super::external_target::{ExternalTarget, LoadedStore};
 use super::format::ResultsOutputArgs;
+use super::measures::MeasuresArgs;
 use super::settings::SettingsArgs;
 use super::threshold::ThresholdArgs;
 use super::violation::{replay_command, shrink_into};
@@ -61,6 +62,9 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     output: ResultsOutputArgs,
+
+    #[command(flatten)]
+    measures: MeasuresArgs,
 
     /// Also print all statistics of each level's first seed
     #[arg(short, long, hide_short_help = true)]
@@ -177,7 +181,10 @@ impl RunArgs {
         let overview = if self.is_brief { brief_overview } else { overview };
         output::print(&match format {
             Some(format) => format.render(&summaries)?,
-            None => format!("{}{details}Report: {}\n", overview(&summaries), report.display()),
+            None => {
+                let measures = self.measures.tables_of_runs(&summaries);
+                format!("{}{measures}{details}Report: {}\n", overview(&summaries), report.display())
+            }
         })?;
 
         if let Some((treatment, failure, results)) = first_failure {
@@ -208,7 +215,7 @@ impl RunArgs {
     ) -> Result<TreatmentResults<'a>, CliError> {
         let mut collected = TreatmentResults::default();
         for treatment in treatments {
-            let mut repeated = RepeatedRun::default();
+            let mut repeated = RepeatedRun::new(treatment.treatment_name(), replay(treatment, seeds[0]));
             for &seed in seeds {
                 let is_first = seed == seeds[0];
                 let mut results = pending.next(directory).await?;
@@ -218,11 +225,11 @@ impl RunArgs {
                         sessions.without = Some(GuaranteeOutcome::of(&baseline.compact_history, guarantees));
                     }
                 }
-                let summary = results.summarize(treatment.treatment_name(), replay(treatment, seed));
                 if self.verbose && is_first {
+                    let summary = results.summarize(treatment.treatment_name(), String::new());
                     collected.details.push_str(&describe_details(&results, &summary));
                 }
-                repeated.add(summary, &results.compact_history);
+                repeated.add(&results);
                 if let Some(failure) = results.failure(seed, replay(treatment, seed)) {
                     collected.first_failure.get_or_insert((treatment, failure, results));
                 }

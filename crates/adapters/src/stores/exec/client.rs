@@ -13,6 +13,7 @@ use chinwag_observer::experiment::{
 use chinwag_observer::workload::value_name;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use parking_lot::Mutex;
+use serde::Deserialize as _;
 use serde_json::Value as Json;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
@@ -121,14 +122,24 @@ impl ExecClient {
             Ok(Err(fault)) => return Err(unknown(format!("the adapter {fault}"), false)),
             Err(_elapsed) => return Err(unknown("the request timed out".to_owned(), is_pinned)),
         };
+        let op = request.op();
         if let Some(node) = response.node.take() {
             if !names.contains(&node) {
-                return Err(self.reject(request.op(), format!("`{node}` is not the name of a node")));
+                return Err(self.reject(op, format!("`{node}` is not the name of a node")));
             }
             operation.node = node;
         }
         match response.status {
-            ResponseStatus::Ok => Ok(response.body),
+            ResponseStatus::Ok => {
+                let store_order = Option::deserialize(&response.body["store_order"]);
+                let store_order =
+                    store_order.map_err(|error| self.reject(op, format!("`store_order`: {error}")))?;
+                if store_order.is_some() && self.has_siblings() {
+                    return Err(self.reject(op, "only the `register` model has a `store_order`"));
+                }
+                operation.store_order = store_order;
+                Ok(response.body)
+            }
             ResponseStatus::Unknown => Err(unknown(response.error_message(), is_pinned)),
             ResponseStatus::NotApplied => Err(OperationFailure {
                 outcome: OperationOutcome::Rejected { reason: response.error_message() },
@@ -196,8 +207,12 @@ impl StoreClient for ExecClient {
         _: Option<&'a mut SessionHandle>,
     ) -> OperationFuture<'a> {
         Box::pin(async move {
-            let context = basis.and_then(|(_, context)| context.get::<ReadContext>());
-            operation.basis = context.as_ref().map(|context| context.read_id);
+            let context = basis.as_ref().and_then(|(_, context)| context.get::<ReadContext>());
+            operation.basis = if self.has_siblings() {
+                context.as_ref().map(|context| context.read_id)
+            } else {
+                basis.map(|(id, _)| id)
+            };
             let mut value = value.as_deref().map(String::from_utf8_lossy);
             if value.is_none() && self.has_siblings() {
                 operation.dot = Some(tombstone_dot(operation.id));

@@ -67,8 +67,9 @@ impl WriteOrder<'_> {
             let results = Vec::from_iter(overlapping.map(|write| (write, is_visible(write))));
             self.refine(index, &results);
         }
-        // One stale read rules out linearizability, which saves the search.
+        // One stale read rules out linearizability, which saves the search. Widened times can make any history linearizable.
         if !self.uncertain.is_empty()
+            && self.clock_bound_ns == 0
             && store_orders.iter().all(Option::is_none)
             && StalenessChecker::new(self).verdicts().iter().all(|read| read.missing == 0)
             && is_linearizable(self)

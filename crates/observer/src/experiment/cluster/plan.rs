@@ -26,6 +26,8 @@ pub struct ClusterPlan {
     pub hinted_handoff: bool,
     /// See [`chinwag_node::RepairConfig::hint_window`].
     pub hint_window: Option<Duration>,
+    /// See [`chinwag_node::RepairConfig::hint_period`].
+    pub hint_period: Option<Duration>,
     /// See [`chinwag_node::RepairConfig::catch_up`].
     pub catch_up: bool,
     /// Overrides [`chinwag_node::NodeLimits::change_log_entries`].
@@ -34,6 +36,8 @@ pub struct ClusterPlan {
     pub clock_runs_max: Option<usize>,
     /// See [`Config::wall_clock_timestamps`].
     pub wall_clock_timestamps: bool,
+    /// See [`Config::skip_startup_checks`].
+    pub skip_startup_checks: bool,
     /// Whether replicas that differ at the end violate an invariant even if the settings explain it. The default is true.
     pub require_convergence: bool,
     /// The kind of the default bucket, which determines how concurrent writes are resolved.
@@ -65,10 +69,12 @@ impl ClusterPlan {
             read_policy: ReadPolicy::with_repair(ReadRepair::Background),
             hinted_handoff: true,
             hint_window: None,
+            hint_period: None,
             catch_up: true,
             change_log_entries: None,
             clock_runs_max: None,
             wall_clock_timestamps: false,
+            skip_startup_checks: false,
             require_convergence: true,
             kind: BucketKind::Siblings,
             delete_retention: Duration::ZERO,

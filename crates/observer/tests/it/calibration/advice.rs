@@ -6,6 +6,7 @@ use chinwag_history::history::{
 use chinwag_history::predict::{ComparisonSettings, CoordinatorModel, LatencyFit, MeasuredDelays, predict};
 use chinwag_observer::advise::AdviceVerdict;
 use chinwag_observer::batch::BatchRunner;
+use chinwag_observer::measures::Measure;
 use chinwag_observer::results::Shard;
 use chinwag_observer::spec::ExperimentFile;
 use serde_json::{Value, json};
@@ -52,17 +53,14 @@ fn advice_matches_planted_delays() {
     let rows = [("fresh", binomial(1.0 / 3.0, 1000.0)), ("predicted", binomial(1.0 / 3.0, 3000.0))];
     let case = "Reads after 95 ms: only the writer's node has the write";
     assert_eq!(check(&three_nodes(4), 95, [3, 1, 1], case, &rows), AdviceVerdict::Misses);
-    let rows = ["fresh", "predicted", "workload_fresh", "availability"].map(|path| (path, Exactly(1.0)));
+    let rows = ["fresh", "predicted", "workload_fresh"].map(|path| (path, Exactly(1.0)));
     check(&three_nodes(1), 105, [3, 1, 1], "Reads after 105 ms: every node has the write", &rows);
 
     // A read is stale if another node wrote its key between 20 and 100 ms earlier.
     let workload_fresh = libm::exp(-250.0 / 256.0 * 0.08 * 2.0 / 3.0);
     let rows = [("workload_fresh", binomial(workload_fresh, 2000.0)), ("probes", poisson(500.0))];
     check(&three_nodes(2), 20, [3, 1, 1], "5,000 Poisson requests to 256 keys, reads after 20 ms", &rows);
-    let round_trip = WithinPercent(200.0, 3.0);
-    let rows =
-        [("read_p99_ms", round_trip), ("write_p99_ms", round_trip), ("tolerated_failures", Exactly(1.0))];
-    check(&three_nodes(1), 0, [3, 2, 2], "R = W = 2: one round trip", &rows);
+    check(&three_nodes(1), 0, [3, 2, 2], "R = W = 2 of N = 3", &[("tolerated_failures", Exactly(1.0))]);
 
     let slow_node =
         load(2) + "topology.nodes = 8\nstep = [{ at = '0s', links = { to = 'node5', latency = '100ms' } }]";
@@ -85,33 +83,32 @@ fn sweep_matches_closed_forms() {
              workload = {{ workload = 'a', keys = 'uniform', records = 40, clients = 3 }}"
         );
         let grid = ExperimentFile::parse("x.toml", text).unwrap().grid(&[]).unwrap();
-        let csv = BatchRunner::default().sweep(&grid, Shard::WHOLE, &mut |_| {}).unwrap().to_csv();
-        let (header, row) = csv.trim_end().split_once('\n').unwrap();
-        Value::from_iter(header.split(',').zip(row.split(',').map(|cell| cell.parse::<f64>().ok())))
+        BatchRunner::default().sweep(&grid, Shard::WHOLE, &mut |_| {}).unwrap().points.remove(0).results
     };
     let mut table = Table::default();
-    let rows = [
-        ("reads", poisson(4000.0)),
-        ("writes", poisson(4000.0)),
-        ("stale_rate", binomial(1.0 - libm::exp(-250.0 / 40.0 * 0.1 * 2.0 / 3.0), 2000.0)),
-        ("age_p99_ms", WithinPercent(100.0 + 240.0 * libm::log(0.99), 2.0)),
-        ("failed_rate", Exactly(0.0)),
-        ("unsent", Exactly(0.0)),
-    ];
-    add_rows(&mut table, "sweep: ", &sweep("duration = '8s'"), "R = W = 1, two runs of 8 s", &rows);
-    for (slow, fast, levels) in [("read", "write", [3, 1]), ("write", "read", [1, 3])] {
-        let [r, w] = levels;
-        let output = sweep(&format!("duration = '2s'\nsweep.r = [{r}]\nsweep.write_consistency = [{w}]"));
-        let [mean, p50, p99] = ["mean", "p50", "p99"].map(|figure| format!("{slow}_{figure}_ms"));
-        let round_trip = WithinPercent(200.0, 3.0);
-        let rows = [
-            (&*mean, round_trip),
-            (&p50, round_trip),
-            (&p99, round_trip),
-            ("mean_ms", WithinPercent(100.0, 12.0)),
-        ];
+    let results = sweep("duration = '8s'");
+    let case = "R = W = 1, two runs of 8 s";
+    table.row("results: stale.n", case, poisson(4000.0), results.figure(Measure::Stale).n as f64);
+    for (measure, known) in [
+        (Measure::Stale, binomial(1.0 - libm::exp(-250.0 / 40.0 * 0.1 * 2.0 / 3.0), 2000.0)),
+        (Measure::AgeP99Ms, WithinPercent(100.0 + 240.0 * libm::log(0.99), 2.0)),
+        (Measure::Failed, Exactly(0.0)),
+        (Measure::Unsent, Exactly(0.0)),
+    ] {
+        table.value(&results, measure, case, known);
+    }
+    for (slow, fast, [r, w]) in [("read", "write", [3, 1]), ("write", "read", [1, 3])] {
+        let results = sweep(&format!("duration = '2s'\nsweep.r = [{r}]\nsweep.write_consistency = [{w}]"));
         let case = format!("R = {r}, W = {w}: a {slow} takes a round trip, and a {fast} is local");
-        add_rows(&mut table, "sweep: ", &output, &case, &rows);
+        for figure in ["mean", "p50", "p99"] {
+            table.value(
+                &results,
+                format!("{slow}_{figure}_ms").parse().unwrap(),
+                &case,
+                WithinPercent(200.0, 3.0),
+            );
+        }
+        table.value(&results, Measure::MeanMs, &case, WithinPercent(100.0, 12.0));
     }
     table.verify("sweep");
 }

@@ -44,15 +44,9 @@ fn convergence_follows_planted_delays() {
     table.row("converged_after_ms", case, Between(1550.0, 1650.0), after_ms);
 
     let summary = replay(ONLY_READ_REPAIR, OUTAGE, &ten_rows("get", 6550));
-    let RunSummary { convergence, divergence, faults, events, .. } = &summary;
-    table.row("convergence.keys", "The keys of the trace", Exactly(11.0), convergence.keys as f64);
-    for (repaired, after_ms) in [(1, 4100.0), (10, 5000.0)] {
-        let step = convergence.steps[repaired];
-        let case = format!("Read repair of key {repaired}, {after_ms} ms after the last write");
-        table.row("convergence.steps.after_ms", case, Between(after_ms, after_ms + 60.0), step.after_ms);
-        let case = format!("{repaired} repaired, and 1 never written");
-        table.row("convergence.steps.converged", case, Exactly(repaired as f64 + 1.0), step.converged as f64);
-    }
+    let RunSummary { divergence, faults, events, .. } = &summary;
+    let case = "Read repair of the last key, 5,000 ms after the last write";
+    table.row("converged_after_ms", case, Between(5000.0, 5060.0), summary.converged_after_ms.unwrap());
     table.row("divergence.keys", "The keys of the trace", Exactly(11.0), divergence.keys as f64);
     for (second, missing) in [(1, 0.0), (2, 5.0), (5, 10.0), (7, 5.0), (8, 0.0)] {
         let case = format!("The keys that node2 lacks after {second} s");

@@ -2,23 +2,22 @@
 //! `benches/comparison.rs` repeats the random checks with simulated clusters.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{ConsistencyLevel, History, Operation, OperationKind, OperationOutcome};
-use chinwag_history::metrics::{LatencyPercentiles, MetricsSettings, measure};
-use chinwag_history::statistics::{
-    BlockedTrials, BootstrapBlock, MeanEstimate, PairedDifference, Proportion, Rate,
-};
+use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_history::statistics::{BlockedTrials, BootstrapBlock, PairedDifference, Rate};
 use chinwag_observer::compare::{ComparedRun, Comparison, DifferenceVerdict};
 use chinwag_observer::experiment::ExperimentResults;
-use chinwag_observer::summary::{Repetition, Repetitions, RunSummary};
-use chinwag_observer::sweep::{Measurements, ProbeResults, SweepRun};
+use chinwag_observer::measures::{Measure, ResultTable, SeedResults, SeedSamples};
+use chinwag_observer::summary::RunSummary;
+use chinwag_observer::sweep::ProbeResults;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::checker::check_history;
-use super::recount::sweep_output;
 use super::staleness::{get, put, scripted_history};
 use super::summarize;
 use super::table::Known::{Between, WithinPercent};
@@ -56,35 +55,36 @@ fn fault_effects(rng: &mut StdRng, faults: f64) -> [f64; 10] {
     })
 }
 
-/// Draws ten runs in which a read is stale with the probability `base` plus the effect of the run's faults.
-fn draw(rng: &mut StdRng, base: f64, effects: [f64; 10]) -> Repetitions {
+/// The measures that [`draw`] records.
+const DRAWN: [Measure; 6] = [
+    Measure::Stale,
+    Measure::Failed,
+    Measure::MeanMs,
+    Measure::ReadP50Ms,
+    Measure::ReadP99Ms,
+    Measure::ReadP999Ms,
+];
+
+/// Draws ten runs in which a read is stale, fails, and is a fresh probe with the probability `base` plus the effect of the run's
+/// faults. A read takes an exponential time, whose mean is 1 ms plus 1 ms for each unit of that effect.
+fn draw(rng: &mut StdRng, base: f64, effects: [f64; 10]) -> ResultTable {
     let runs = (0..).zip(effects).map(|(seed, effect)| {
-        let stale = (0..READS).filter(|_| rng.random::<f64>() < base + effect).count() as u64;
-        let [reads, writes] = [(); 2].map(|()| LatencyPercentiles {
-            n: READS,
-            censored: 0,
-            p50_ms: Some(1.0 + rng.random::<f64>()),
-            p99_ms: Some(2.0 + exponential(rng) + 1000.0 * effect),
-        });
-        let failed = Proportion::new(stale, READS);
-        let stale = Proportion::new(stale, READS);
-        Repetition {
-            phases: Vec::new(),
-            lost_to_skew: None,
-            seed: Some(seed),
-            stale,
-            failed,
-            reads,
-            writes,
-            faults: 0,
-            unsent: 0,
-            bottleneck: None,
-            stalest_ms: None,
-            local_reads: Proportion::new(0, READS),
-            traffic: None,
+        let mut samples = SeedSamples::new(Some(seed), &[], DRAWN.into());
+        let mut hits = 0;
+        for _ in 0..READS {
+            let is_hit = rng.random::<f64>() < base + effect;
+            hits += u64::from(is_hit);
+            let period = samples.at(Duration::ZERO);
+            period.record(Measure::Stale, Some(is_hit));
+            period.record_outcome(false, Some(is_hit));
+            let latency = Duration::from_secs_f64(exponential(rng) * (1.0 + effect) / 1000.0);
+            period.record_latency(false, latency.as_nanos().try_into().unwrap(), false);
         }
+        samples.freshness =
+            Some(ProbeResults { probes: READS, fresh_probes: hits, ..ProbeResults::default() });
+        samples
     });
-    Repetitions::new(runs.collect(), [LatencyPercentiles::default(); 2])
+    runs.collect()
 }
 
 fn covers(rate: Rate, truth: f64) -> bool {
@@ -147,34 +147,29 @@ fn intervals_and_verdicts_have_their_stated_error_rates() {
     );
 
     let empty = summarize(&ExperimentResults::default());
-    let verdicts = |runs: [Repetitions; 2]| {
-        let runs = runs.map(|seeds| {
-            let summary = RunSummary { repetitions: Some(seeds), ..empty.clone() };
+    let verdicts = |runs: [ResultTable; 2]| {
+        let runs = runs.map(|results| {
+            let summary = RunSummary { results, ..empty.clone() };
             ComparedRun { label: String::new(), summary, link: None }
         });
-        Vec::from_iter(Comparison::new(runs.into()).groups[0].differences.iter().map(|it| it.verdict))
+        Vec::from_iter(
+            Comparison::new(runs.into(), &DRAWN[..5]).groups[0].differences.iter().map(|it| it.verdict),
+        )
     };
     for (faults, case) in [(0.0, "no faults"), (2.0, "random faults")] {
         let independent = |rng: &mut StdRng| {
             let effects = fault_effects(rng, faults);
             draw(rng, 0.05, effects)
         };
-        let coverage = percentage(|rng| covers(independent(rng).stale, 0.05 + faults * FAULT_EFFECT));
-        table.row(
-            "repetitions.stale.{low, high}",
-            format!("coverage; {case}"),
-            Between(90.0, 99.5),
-            coverage,
-        );
-        let coverage = percentage(|rng| covers(independent(rng).failed, 0.05 + faults * FAULT_EFFECT));
-        table.row(
-            "repetitions.failed.{low, high}",
-            format!("coverage; {case}"),
-            Between(90.0, 100.0),
-            coverage,
-        );
+        for (measure, most) in [(Measure::Stale, 99.5), (Measure::Failed, 100.0)] {
+            let coverage = percentage(|rng| {
+                covers(independent(rng).figure(measure).rate(), 0.05 + faults * FAULT_EFFECT)
+            });
+            let figure = format!("results: {measure}.{{low, high}}");
+            table.row(&figure, format!("coverage; {case}"), Between(90.0, most), coverage);
+        }
         let false_positives = percentage(|rng| {
-            verdicts([independent(rng), independent(rng)]) != [DifferenceVerdict::NotSignificant; 6]
+            verdicts([independent(rng), independent(rng)]) != [DifferenceVerdict::NotSignificant; 5]
         });
         table.row(
             "compare: verdict",
@@ -281,42 +276,33 @@ fn intervals_in_every_output_cover_the_true_values() {
         coverage.add("levels.visibility.bins.fresh.", &last_reads["fresh"], BOUNDS, 0.7);
 
         let effects = fault_effects(&mut rng, 2.0);
-        let [seeds, staler] = [0.05, 0.08].map(|base| {
-            let runs = draw(&mut rng, base, effects).runs.into_iter().map(|run| SweepRun {
-                reads: READS,
-                stale: run.stale.count,
-                mean_ms: run.reads.p50_ms,
-                freshness: Some(ProbeResults {
-                    probes: READS,
-                    fresh_probes: run.stale.count,
-                    ..ProbeResults::default()
-                }),
-                ..SweepRun::default()
-            });
-            Measurements { runs: runs.collect(), ..Measurements::default() }
-        });
-        let truth = 0.05 + 2.0 * FAULT_EFFECT;
-        coverage.add(
-            "advise: candidates.",
-            &json!(query.evaluate(query.candidates(3)[0], &seeds)),
-            BOUNDS,
-            truth,
-        );
-        let change = PairedDifference::of(&seeds.stale_by_seed(), &staler.stale_by_seed()).unwrap();
+        let [seeds, staler] = [0.05, 0.08].map(|base| draw(&mut rng, base, effects));
+        let [before, after] = [&seeds, &staler].map(|it| SeedResults::rates(&it.seeds, Measure::Stale));
+        let change = PairedDifference::of(&before, &after).unwrap();
         coverage.add(
             "sweep: change in stale reads, ",
             &json!({ "low": change.low, "high": change.high }),
             BOUNDS,
             0.03,
         );
-        let MeanEstimate { mean, margin } = seeds.mean_ms().unwrap();
         coverage.add(
-            "sweep: mean latency, ",
-            &json!({ "low": mean - margin.unwrap(), "high": mean + margin.unwrap() }),
+            "results: mean_ms.",
+            &json!(seeds.figure(Measure::MeanMs)),
             BOUNDS,
-            1.5,
+            1.0 + 2.0 * FAULT_EFFECT,
         );
-        coverage.add("sweep: ", &sweep_output("", seeds), BOUNDS, truth);
+        let advice = json!(query.evaluate(query.candidates(3)[0], &seeds));
+        coverage.add("advise: candidates.", &advice, BOUNDS, 0.05 + 2.0 * FAULT_EFFECT);
+
+        let calm = draw(&mut rng, 0.05, [0.0; 10]);
+        for (measure, tail) in
+            [(Measure::ReadP50Ms, 0.5), (Measure::ReadP99Ms, 0.01), (Measure::ReadP999Ms, 0.001)]
+        {
+            let mut figure = calm.figure(measure);
+            // Four thousand reads give the 99.9th percentile no upper bound.
+            figure.high = figure.high.or_else(|| (measure == Measure::ReadP999Ms).then_some(f64::MAX));
+            coverage.add(&format!("results: {measure}."), &json!(figure), BOUNDS, -libm::log(tail));
+        }
     }
     let mut table = Table::default();
     for (figure, trials) in coverage.0 {

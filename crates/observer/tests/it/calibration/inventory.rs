@@ -1,13 +1,12 @@
-//! Checks that the calibration page lists every figure of a summary, a check, a sweep and the advisor, and every
-//! metric of a node.
+//! Checks that the calibration page lists every measure, every other figure of a summary, a check and the advisor, and
+//! every metric of a node.
 
 use std::collections::BTreeSet;
 
-use chinwag_observer::sweep::{Measurements, RunSamples};
+use chinwag_observer::measures::Measure;
 use serde_json::{Value, json};
 
 use super::checker::check_history;
-use super::recount::sweep_output;
 use super::table::{PAGE, PAGE_LOCK, figures, visit_numbers};
 use super::{simulate, summarize};
 use crate::advise::query;
@@ -19,19 +18,12 @@ const INPUTS: &[&str] = &[
     "regions.rtt_ms",
     "schema_version",
     "seed",
-    "repetitions.runs.seed",
     "worst_reads.later",
     "worst_reads.replicas",
     "check: anomalies.listed.operations",
     "advise: candidates.n",
     "advise: candidates.r",
     "advise: candidates.w",
-    "sweep: configuration",
-    "sweep: clients",
-    "sweep: drop",
-    "sweep: n",
-    "sweep: nodes",
-    "sweep: runs.seed",
 ];
 
 /// Returns the first cell of each table row on the page.
@@ -71,25 +63,33 @@ fn every_figure_is_listed() {
              step = [{{ at = '3s', crash = 'node0' }}, {{ at = '4s', restart = 'node0' }}]"
         );
         let results = simulate(&text, 1);
-        let mut summary = summarize(&results);
-        summary.repetitions = Some(summary.over_seeds());
-        missing.extend(unlisted(&json!(summary), "", &listed));
+        let summary = summarize(&results);
         let mut check = check_history(&results.history);
-        let measured = Measurements::from_iter([RunSamples::from(results)]);
         let query = query(&text, 0.99, 10);
-        let advice = json!(query.evaluate(query.candidates(3)[0], &measured));
-        let mut sweep = sweep_output(&text, measured);
-        // A check and a sweep must repeat the curve of the summary, whose figures are listed.
+        let advice = json!(query.evaluate(query.candidates(3)[0], &summary.results));
+        // A check and the table of results must repeat the curve of the summary, whose figures are listed.
         let curve = json!(summary.levels[0].visibility);
-        let columns = ["fresh_99_ms", "fresh_99_low_ms", "fresh_99_high_ms"].map(|name| sweep[name].take());
-        assert_eq!(columns.each_ref(), ["t_ms", "low_ms", "high_ms"].map(|name| &curve["reached"][2][name]));
         assert_eq!(check["levels"][0]["visibility"].take(), curve);
-        assert_eq!(sweep["visibility"].take(), curve);
-        for (prefix, output) in [("check: ", check), ("advise: candidates.", advice), ("sweep: ", sweep)] {
+        assert_eq!(json!(summary.results.visibility), curve);
+        for (prefix, mut output) in
+            [("", json!(summary)), ("check: ", check), ("advise: candidates.", advice)]
+        {
+            output["results"].take();
             missing.extend(unlisted(&output, prefix, &listed));
         }
     }
     assert_eq!(missing, BTreeSet::new());
+}
+
+#[test]
+fn every_measure_is_listed() {
+    let listed = listed_figures();
+    let is_listed =
+        |measure| ["value", "count"].iter().any(|it| listed.contains(&format!("results: {measure}.{it}")));
+    assert_eq!(
+        Vec::from_iter(Measure::ALL.iter().filter(|&&measure| !is_listed(measure))),
+        [&Measure::Stale; 0]
+    );
 }
 
 #[test]

@@ -12,9 +12,9 @@ use chinwag_observer::experiment::{
     OperationFuture, Placements, Recorder, ReplicaDump, RunOptions, SessionHandle, StoreClient, StoreClients,
     SystemUnderTest,
 };
+use chinwag_observer::measures::Measure;
 use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::summary::RunSummary;
-use chinwag_observer::sweep::RunSamples;
 use chinwag_observer::workload::Workload;
 use chinwag_sim::virtual_time_runtime;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
@@ -268,18 +268,9 @@ fn pacing_reports_the_planted_delays() {
     let results =
         run("duration = '1s'\nworkload = { rate = 5000, reads = 1, guarantee = 'causal' }", |_| Answer(2000));
     let summary = summarize(&results);
-    for (figure, unsent) in [
-        ("unsent", summary.unsent),
-        ("repetitions.runs.unsent", summary.over_seeds().runs[0].unsent),
-        ("sweep: runs.unsent", RunSamples::from(results).counts.unsent),
-    ] {
-        table.row(
-            figure,
-            "5,000 concurrent requests with guarantees, which allow 4,079 sessions",
-            Exactly(921.0),
-            unsent as f64,
-        );
-    }
+    let case = "5,000 concurrent requests with guarantees, which allow 4,079 sessions";
+    table.row("unsent", case, Exactly(921.0), summary.unsent as f64);
+    table.count(&summary.results, Measure::Unsent, case, Exactly(921.0));
     table.verify("pacing");
 }
 

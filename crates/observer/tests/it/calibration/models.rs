@@ -6,16 +6,18 @@ use chinwag_history::history::Operation;
 use chinwag_history::invariants::Invariant;
 use chinwag_observer::advise::{AdviceQuery, AdviceVerdict, InconclusiveReason};
 use chinwag_observer::batch::BatchRunner;
+use chinwag_observer::compare::{ComparedRun, Comparison};
+use chinwag_observer::measures::{Measure, ResultTable};
 use chinwag_observer::overview::overview;
 use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::summary::RepeatedRun;
-use chinwag_observer::sweep::{Measurements, RunSamples, SweepResults, TrialConfiguration};
+use chinwag_observer::sweep::{SweepResults, TrialConfiguration};
 use serde_json::json;
 
-use super::recount::{proportion, sweep_output};
+use super::recount::rate_figure;
 use super::table::Known::{Between, Exactly, WithinPercent};
 use super::table::Table;
-use super::{simulate, summarize};
+use super::{simulate, summarize, tabulate};
 use crate::advise::query;
 
 #[test]
@@ -39,25 +41,14 @@ fn writes_are_lost_while_the_timestamp_of_a_fast_clock_is_in_the_future() {
         };
         let is_lost =
             |write: &Operation| before(write).into_iter().any(|earlier| clock_ns(earlier) > clock_ns(write));
-        let lost = proportion(writes.clone().map(is_lost));
-        let stale = proportion(
+        let lost = rate_figure(writes.clone().map(is_lost));
+        let stale = rate_figure(
             measured.filter(|it| !it.is_write()).map(|read| before(read).pop().is_some_and(is_lost)),
         );
         assert_eq!(lost["count"] == 0, skew_ms == 0);
         let case = format!("One of three clocks is {skew_ms} ms ahead, at `quorum`");
-        table.recount(
-            "",
-            &case,
-            &json!({ "lost_to_skew": lost, "stale": stale }),
-            &json!(summarize(&results)),
-        );
-        let known = json!({ "lost_to_skew_rate": lost["rate"], "runs": [{ "lost_to_skew": lost["count"] }] });
-        table.recount(
-            "sweep: ",
-            &case,
-            &known,
-            &sweep_output(&text, Measurements::from_iter([RunSamples::from(results)])),
-        );
+        let known = json!({ "lost_to_clock_skew": lost, "stale": stale });
+        table.recount("results: ", &case, &known, &json!(tabulate(&results).all_seeds.whole_run));
     }
     table.verify("clock skew");
 }
@@ -140,9 +131,9 @@ fn client_pays_the_link_to_every_node_but_its_own() {
             "duration = '3s'\ntopology.nodes = 3\nlinks.latency = '50ms'\nreplication.r = 1\n\
              workload = {{ rate = 200, reads = 1, clients = 6, routing = '{routing}' }}"
         );
-        let mean_ms = RunSamples::from(simulate(&text, 1)).counts.mean_ms.unwrap();
         let case = format!("Three nodes, 50 ms apart, with `{routing}`");
-        table.row("sweep: runs.mean_ms", case, WithinPercent(0.104 + 100.0 * remote_share, 10.0), mean_ms);
+        let known = WithinPercent(0.104 + 100.0 * remote_share, 10.0);
+        table.value(&tabulate(&simulate(&text, 1)), Measure::MeanMs, case, known);
     }
     table.verify("places of clients");
 }
@@ -171,15 +162,14 @@ fn no_read_is_older_than_the_link_from_the_first_request_on() {
         let text = format!(
             "duration = '4s'\n{cluster}\nreplication = {{ r = 1, kind = 'lww' }}\nworkload = {{ records = 10, {workload} }}"
         );
-        let stalest_ms = summarize(&simulate(&text, 1)).stalest_ms.unwrap();
-        table.row("stalest_ms", format!("Links of 400 ms, {case}"), Between(360.0, 405.0), stalest_ms);
+        let case = format!("Links of 400 ms, {case}");
+        table.value(&tabulate(&simulate(&text, 1)), Measure::StalestMs, case, Between(360.0, 405.0));
     }
     table.verify("set-up");
 }
 
 #[test]
-fn run_sweep_and_advisor_agree_about_one_configuration() {
-    let mut table = Table::default();
+fn all_commands_agree_about_every_figure_of_one_configuration() {
     let crash = "step = [{ at = '1s', crash = 'node0' }, { at = '2s', restart = 'node0' }]";
     for (case, service_us, faults) in
         [("Busy nodes and a crash", 6000, crash), ("Saturated nodes", 13_000, "")]
@@ -198,65 +188,74 @@ fn run_sweep_and_advisor_agree_about_one_configuration() {
             faults.is_empty()
         );
 
-        let seeds = 1..=advice.seeds as u64;
+        let seeds = 1..=advice.results.seeds.len() as u64;
         let mut repeated = RepeatedRun::default();
-        for results in seeds.clone().map(|seed| simulate(&text, seed)) {
-            repeated.add(summarize(&results), &results.compact_history);
-        }
+        seeds.clone().for_each(|seed| repeated.add(&simulate(&text, seed)));
         let summary = repeated.finish().unwrap();
-        let run = summary.over_seeds();
-        assert!(run.failed.count > 0, "{case}");
+        let run = &summary.results;
+        let has_hits = |measure| run.figure(measure).count > Some(0);
+        assert!(
+            has_hits(Measure::Failed)
+                && (faults.is_empty() || [Measure::Stale, Measure::Lost].into_iter().all(has_hits))
+        );
         let grid = ExperimentFile::parse("x.toml", &text).unwrap().grid(&[]).unwrap();
         let trial =
             TrialConfiguration { label: String::new(), spec: grid.points[0].spec.clone(), probe_delay: None };
-        let swept = Measurements::from_iter(seeds.map(|seed| trial.sample(seed).unwrap()));
-        let case = format!("{case}: the figure of `run`");
-        let failed = run.failed.rate.unwrap();
-        table.row("sweep: failed_rate", &case, Exactly(failed), swept.failed().rate.unwrap());
-        table.row(
-            "sweep: runs.stale",
-            &case,
-            Exactly(summary.stale.count as f64),
-            swept.runs[0].stale as f64,
-        );
-        table.row(
-            "advise: candidates.availability",
-            &case,
-            Exactly(1.0 - failed),
-            advice.availability.unwrap(),
-        );
-        table.row(
-            "advise: candidates.read_p99_ms",
-            &case,
-            WithinPercent(run.reads.p99_ms.unwrap(), 0.1),
-            advice.read_p99_ms.unwrap(),
-        );
-        let sweep = SweepResults::new(&grid, [(0, swept)]);
+        let sweep = SweepResults::new(&grid, [(0, seeds.map(|seed| trial.sample(seed).unwrap()).collect())]);
+        assert_eq!(&sweep.points[0].results, run, "{case}");
+        assert_eq!(advice.results.all_seeds, run.all_seeds, "{case}");
+
+        let compared = ComparedRun { label: String::new(), summary: summary.clone(), link: None };
+        let differences = Comparison::new(vec![compared; 2], Measure::ALL).groups.remove(0).differences;
+        for row in run.rows().filter(|row| row.seed.is_none()) {
+            let phase = run.phases.iter().position(|phase| Some(phase) == row.phase);
+            let found = differences.iter().find(|it| it.measure == row.measure && it.phase == phase);
+            assert_eq!(found.map(|it| it.value), Some(row.figure.value), "{case}: {row:?}");
+        }
         for output in [overview(&[summary]), sweep.describe_conditions(), query.describe_conditions(&tried)] {
             assert!(output.contains("Near saturation"), "{output}");
         }
     }
-    table.verify("agreement of commands");
 }
 
 #[test]
 fn utilization_is_the_rate_times_the_service_time() {
     let text = "duration = '4s'\ntopology.nodes = 1\nreplication = { n = 1, r = 1 }\nsimulation.service_time = '2ms'\n\
                 workload = { workload = 'a', rate = 100, arrivals = 'fixed' }";
-    let results = simulate(text, 1);
-    let summary = summarize(&results);
-    let swept = Measurements::from_iter([RunSamples::from(results)]);
-    let query = query(text, 0.99, 0);
-    assert!(BatchRunner::default().keeps_up(&query, &mut |_| {}).unwrap());
+    let summary = summarize(&simulate(text, 1));
+    assert!(BatchRunner::default().keeps_up(&query(text, 0.99, 0), &mut |_| {}).unwrap());
     let mut table = Table::default();
-    for (figure, measured) in [
-        ("utilization", summary.utilization),
-        ("sweep: {utilization, runs.utilization}", swept.utilization()),
-        ("advise: candidates.utilization", query.evaluate(query.candidates(1)[0], &swept).utilization),
-    ] {
-        table.row(figure, "100 requests a second, of 2 ms each", WithinPercent(0.2, 1.0), measured.unwrap());
-    }
+    table.value(
+        &summary.results,
+        Measure::Utilization,
+        "100 requests a second, of 2 ms each",
+        WithinPercent(0.2, 1.0),
+    );
     let idle = summarize(&simulate(&text.replace("2ms", "200us"), 1));
     assert_eq!([summary, idle].map(|run| overview(&[run]).contains("saturation")), [true, false]);
     table.verify("utilization");
+}
+
+#[test]
+fn restarted_node_of_a_model_serves_stale_reads_until_its_hints_arrive_on_the_timer() {
+    let mut table = Table::default();
+    let run = |settings: &str, seed| {
+        let text = format!(
+            "duration = '16s'\ntopology.nodes = 3\nreplication = {{ like = 'cassandra', r = 1 }}\n{settings}\n\
+             workload = {{ workload = 'a', rate = 20, routing = 'pinned' }}\n\
+             step = [{{ at = '1s', crash = 'node2' }}, {{ at = '3s', restart = 'node2' }}]"
+        );
+        simulate(&text, seed)
+    };
+    let results = ResultTable::from_iter((1..=5).map(|seed| run("", seed).samples()));
+    let case = "The slowest of ten timers with a period of 10 s delivers its hints";
+    table.value(&results, Measure::RecoveryMs, case, Between(6000.0, 11_000.0));
+
+    let isolated = run("simulation.reconnect_after_restart = '12s'", 1);
+    let case = "The same, if the nodes reconnect after 12 s";
+    table.value(&tabulate(&isolated), Measure::RecoveryMs, case, Between(12_000.0, 24_000.0));
+    // Once its clients have reconnected, the node serves them without its peers.
+    let mut later = isolated.history.operations.iter().filter(|it| it.sent > 6_000_000_000);
+    assert_eq!(later.find(|it| !it.is_answered()), None);
+    table.verify("delays after a restart");
 }

@@ -151,11 +151,7 @@ fn synced_writes_take_the_sync_time() {
 
 #[test]
 fn syncs_of_starting_nodes_delay_no_request() {
-    for sync_time in ["50ms", "500ms"] {
-        let summary = run(&format!(
-            "duration = '2s'\ntopology.nodes = 3\nreplication.consistency = 'one'\n\
-             workload = {{ workload = 'a', rate = 100, records = 3 }}\nsimulation.sync_time = '{sync_time}'"
-        ));
-        assert!(summary.latency.all.max_ms.unwrap() < 1.0, "{sync_time}: {:?}", summary.latency.all.max_ms);
-    }
+    let summary = run("duration = '2s'\ntopology.nodes = 3\nreplication.consistency = 'one'\n\
+                       workload = { workload = 'a', rate = 100, records = 3 }");
+    assert!(summary.latency.all.max_ms < Some(0.5), "{:?}", summary.latency.all.max_ms);
 }

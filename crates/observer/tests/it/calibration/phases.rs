@@ -2,16 +2,17 @@
 
 use chinwag_history::explain::{CauseKind, explain, stalest_read};
 use chinwag_history::history::{History, Operation};
+use chinwag_observer::measures::Measure;
 use chinwag_observer::overview::overview;
 use chinwag_observer::report::report;
 use chinwag_observer::spec::{ExperimentFile, Override};
-use chinwag_observer::summary::{FaultPeriod, RepeatedRun};
+use chinwag_observer::summary::{FaultPeriod, RepeatedRun, UnconvergedKeys};
 use serde_json::{Value, json};
 
-use super::recount::proportion;
+use super::recount::rate_figure;
 use super::table::Known::{Between, Exactly};
 use super::table::Table;
-use super::{simulate, summarize};
+use super::{simulate, summarize, tabulate};
 
 const CLUSTER: &str =
     "duration = '4s'\ntopology.nodes = 3\nreplication.r = 1\nworkload.rate = 100\nworkload.records = 5\n";
@@ -38,7 +39,7 @@ fn recount(histories: &[&History]) -> Value {
                 stale.extend(request.is_answered_read().then(|| history.operations.iter().any(is_missed)));
             }
         }
-        json!({ "from_ms": from_ms, "to_ms": to_ms, "stale": proportion(stale), "failed": proportion(failed) })
+        json!({ "stale": rate_figure(stale), "failed": rate_figure(failed) })
     };
     json!({ "phases": ([(0, 1000), (1000, 2000), (2000, 4000)].map(phase)) })
 }
@@ -51,18 +52,24 @@ fn counts_of_each_phase_equal_a_recount() {
     );
     let runs = [1, 2].map(|seed| simulate(&text, seed));
     let mut repeated = RepeatedRun::default();
-    for run in &runs {
-        repeated.add(summarize(run), &run.compact_history);
-    }
+    runs.iter().for_each(|run| repeated.add(run));
     let summary = repeated.finish().unwrap();
-    let during = summary.phases[1].counts;
-    assert!(during.stale.count > 0 && during.failed.count > 0, "{during:?}");
+    for measure in [Measure::Stale, Measure::Failed] {
+        assert!(summary.results.all_seeds.get(measure, Some(1)).unwrap().count > Some(0), "{measure}");
+    }
     let [first, second] = runs.each_ref().map(|run| &run.history);
-    let mut known = recount(&[first]);
-    known["repetitions"] = recount(&[first, second]);
-    known["repetitions"]["runs"] = json!([recount(&[first]), recount(&[second])]);
+    let phases =
+        [(0, 1000), (1000, 2000), (2000, 4000)].map(|(from, to)| json!({ "from_ms": from, "to_ms": to }));
+    let known = json!({
+        "phases": phases, "all_seeds": recount(&[first, second]), "seeds": [recount(&[first]), recount(&[second])],
+    });
     let mut table = Table::default();
-    table.recount("", "A network partition, after a preload and a warm-up", &known, &json!(summary));
+    table.recount(
+        "results: ",
+        "A network partition, after a preload and a warm-up",
+        &known,
+        &json!(summary.results),
+    );
     table.verify("phases");
 
     let page = report(&summary);
@@ -81,16 +88,14 @@ fn replicas_agree_once_the_last_delayed_write_has_arrived() {
             "{cluster}replication.{setting}\nlinks.latency = '50ms'\nworkload.reads = 0\n\
              step = [{{ at = '0s', links.latency = '{delay_ms}ms' }}, {{ at = '2s', links.latency = '50ms' }}]"
         );
-        let summary = summarize(&simulate(&text, 1));
-        let seeds = summary.over_seeds();
-        assert_eq!([&seeds.phases, &seeds.runs[0].phases], [&summary.phases; 2]);
-        let delay_ms = f64::from(delay_ms);
-        table.row(
-            "{phases, repetitions.phases, repetitions.runs.phases}.agreement.after_ms",
-            format!("Links of {delay_ms} ms return to 50 ms, while writes continue, {setting}"),
-            Between(delay_ms - 50.0, delay_ms * 1.06),
-            summary.phases[1].agreement.unwrap().after_ms,
+        let results = tabulate(&simulate(&text, 1));
+        assert_eq!(
+            results.all_seeds.get(Measure::RecoveryMs, Some(1)),
+            Some(results.figure(Measure::RecoveryMs))
         );
+        let delay_ms = f64::from(delay_ms);
+        let case = format!("Links of {delay_ms} ms return to 50 ms, while writes continue, {setting}");
+        table.value(&results, Measure::RecoveryMs, case, Between(delay_ms - 50.0, delay_ms * 1.06));
     }
 
     let text = "duration = '3s'\ntopology.nodes = 3\nreplication = { r = 1, like = 'garage' }\n\
@@ -101,12 +106,17 @@ fn replicas_agree_once_the_last_delayed_write_has_arrived() {
         Exactly(history.by_key().into_values().filter(|it| it.iter().any(|op| op.is_write())).count() as f64)
     };
     let summary = summarize(&results);
-    assert!(results.violated_invariants().is_empty() && !summary.phases[1].agreement.unwrap().is_reached);
+    assert!(
+        results.violated_invariants().is_empty()
+            && summary.results.figure(Measure::RecoveryMs).is_lower_bound
+    );
     let case = "Without repair: the keys that were written while a node was down";
     table.row("unconverged.keys", case, written(&results.history), summary.unconverged.unwrap().keys as f64);
     let results = simulate(&text.replace(", { at = '2s', restart = 'node2' }", ""), 1);
     let case = "The same, if that node stays down";
-    table.row("unconverged.keys", case, written(&results.history), results.unconverged.unwrap().keys as f64);
+    let UnconvergedKeys { keys, of: all_keys, .. } = results.unconverged.unwrap();
+    table.row("unconverged.keys", case, written(&results.history), keys as f64);
+    table.row("unconverged.of", "The default number of keys", Exactly(256.0), all_keys as f64);
     table.verify("agreement");
 }
 
@@ -118,7 +128,7 @@ fn agreement_after_random_faults_counts_from_the_last_fault() {
     let mut runs = (1..10).map(|seed| simulate(&text, seed));
     let ends_early = |fault: &FaultPeriod| fault.from_ms + 200.0 < fault.to_ms && fault.to_ms < 6500.0;
     let run = runs.find(|run| run.faults.last().is_some_and(ends_early)).unwrap();
-    assert!(run.phases[1].agreement.unwrap().after_ms > 0.0);
+    assert!(run.agreements[1].unwrap().after_ms > 0.0);
 }
 
 #[test]

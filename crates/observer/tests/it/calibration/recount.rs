@@ -1,18 +1,17 @@
-//! Recounts the figures of a run, a check, a sweep and the advisor from histories with faults and overwrites. The
+//! Recounts the figures of a run, a check and the advisor from histories with faults and overwrites. The
 //! recount follows the definitions, and shares no code with the product.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use chinwag_history::history::{History, Operation, OperationOutcome};
 use chinwag_observer::advise::QuorumCandidate;
-use chinwag_observer::spec::ExperimentFile;
+use chinwag_observer::measures::{Measure, ResultTable};
 use chinwag_observer::summary::RepeatedRun;
-use chinwag_observer::sweep::{Measurements, RunSamples, SweepResults};
 use serde_json::{Value, json};
 
 use super::checker::check_history;
+use super::simulate;
 use super::table::Table;
-use super::{simulate, summarize};
 use crate::advise::query;
 
 /// Two regions, a crash and a network partition. Writes need two primaries, so some fail.
@@ -115,6 +114,12 @@ pub(super) fn proportion(trials: impl IntoIterator<Item = bool>) -> Value {
     let trials = Vec::from_iter(trials);
     let count = trials.iter().filter(|&&is_hit| is_hit).count();
     json!({ "rate": count as f64 / trials.len() as f64, "count": count, "uncertain": 0, "n": trials.len() })
+}
+
+/// Returns a rate as the table of results has it.
+pub(super) fn rate_figure(trials: impl IntoIterator<Item = bool>) -> Value {
+    let rate = proportion(trials);
+    union(pick(&rate, &["count", "uncertain", "n"]), json!({ "value": rate["rate"] }))
 }
 
 /// Returns an object with the fields of `one` and of `other`.
@@ -229,18 +234,38 @@ impl Selection<'_> {
         })
     }
 
-    /// Returns the figures that are pooled over seeds.
-    fn pooled_figures(&self) -> Value {
+    /// Returns the figures of a whole run in the table of results.
+    fn results(&self) -> Value {
+        let reads = self.answered_reads();
         let is_local =
             |read: &Request<'_>| read.replicas.iter().all(|replica| region(replica) == region(&read.node));
-        let latencies = self.latencies(|it| it.intended);
-        let [reads, writes] =
-            ["reads", "writes"].map(|kind| pick(&latencies[kind], &["n", "censored", "p50_ms", "p99_ms"]));
-        json!({
-            "stale": self.stale(), "stalest_ms": self.ages()["max_ms"], "reads": reads, "writes": writes,
-            "failed": proportion(self.each(|it| !it.is_answered())),
-            "local_reads": proportion(self.answered_reads().each(is_local)),
-        })
+        let has_siblings =
+            |read: &Request<'_>| read.returned.iter().filter(|it| it.value.is_some()).count() > 1;
+        let failed = |requests: &Self| rate_figure(requests.each(|it| !it.is_answered()));
+        let (ages, times) = (self.ages(), self.times());
+        let mut figures = json!({
+            "stale": rate_figure(reads.each(|read| !read.missed.is_empty())),
+            "sibling_reads": rate_figure(reads.each(has_siblings)),
+            "local_reads": rate_figure(reads.each(is_local)),
+            "failed": failed(self),
+            "failed_reads": failed(&self.only(|it| !it.is_write())),
+            "failed_writes": failed(&self.only(|it| it.is_write())),
+            "age_p99_ms": { "value": ages["p99_ms"] },
+            "stalest_ms": { "value": ages["max_ms"] },
+            "mean_ms": { "value": times["latency"]["all"]["mean_ms"] },
+        });
+        for (infix, series, names) in [
+            ("", "latency", &["p50_ms", "p99_ms", "mean_ms", "p99_9_ms"][..]),
+            ("_service", "service_time", &["p50_ms", "p99_ms"]),
+        ] {
+            for (kind, name) in
+                ["read", "write"].into_iter().flat_map(|kind| names.iter().map(move |it| (kind, it)))
+            {
+                let known = &times[series][format!("{kind}s")];
+                figures[format!("{kind}{infix}_{name}")] = json!({ "value": known[name], "n": known["n"] });
+            }
+        }
+        figures
     }
 
     fn summary(&self) -> Value {
@@ -285,23 +310,10 @@ impl Selection<'_> {
         });
         let mut read_level = union(read_level, self.read_figures());
         read_level["stale_after"] = stale_after.collect();
-        let whole = union(totals, pick(&self.pooled_figures(), &["stalest_ms", "local_reads"]));
         union(
-            whole,
+            totals,
             json!({ "duration_ms": ms(end_ns), "levels": [read_level, write_level], "nodes": nodes, "regions": regions }),
         )
-    }
-
-    /// Returns the counts of a sweep, for one seed or for all.
-    fn sweep_counts(&self) -> Value {
-        let count = |is_write, is_answered| {
-            self.count(|it| it.is_write() == is_write && it.is_answered() == is_answered)
-        };
-        json!({
-            "reads": count(false, true), "failed_reads": count(false, false),
-            "writes": count(true, true), "failed_writes": count(true, false),
-            "stale": self.stale()["count"], "uncertain": 0, "stalest_ms": self.ages()["max_ms"],
-        })
     }
 }
 
@@ -309,50 +321,8 @@ fn region(node: &str) -> usize {
     usize::from(node >= "node2")
 }
 
-/// Returns the line of `results.jsonl` for one configuration, together with the numeric columns of `results.csv`.
-pub(super) fn sweep_output(text: &str, measured: Measurements) -> Value {
-    let results = SweepResults::new(
-        &ExperimentFile::parse("x.toml", text).unwrap().grid(&[]).unwrap(),
-        [(0, measured)],
-    );
-    let csv = results.to_csv();
-    let row: BTreeMap<String, String> =
-        csv::Reader::from_reader(csv.as_bytes()).deserialize().next().unwrap().unwrap();
-    let columns = row.into_iter().map(|(name, cell)| (name, cell.parse::<f64>().ok())).collect();
-    union(columns, serde_json::from_str(&results.to_json_lines()).unwrap())
-}
-
-fn recount_sweep(seeds: &[Selection<'_>; 2], all: &Selection<'_>) -> Value {
-    let means = seeds.each_ref().map(|seed| seed.distribution(|it| it.intended)["mean_ms"].as_f64().unwrap());
-    let runs = seeds.iter().zip(means).map(|(seed, mean_ms)| {
-        union(
-            seed.sweep_counts(),
-            json!({ "mean_ms": mean_ms, "local_reads": seed.pooled_figures()["local_reads"]["count"] }),
-        )
-    });
-    let pooled = all.pooled_figures();
-    let figures = json!({
-        "runs": Vec::from_iter(runs), "seeds": 2, "mean_ms": mean(&means),
-        "age": all.ages(), "age_p99_ms": all.ages()["p99_ms"], "stale_rate": pooled["stale"]["rate"],
-        "failed_rate": pooled["failed"]["rate"], "local_read_rate": pooled["local_reads"]["rate"],
-    });
-    let mut known = union(all.sweep_counts(), figures);
-    let times = all.times();
-    for (suffix, measure, columns) in [("", "latency", 3), ("_service", "service_time", 2)] {
-        for kind in ["read", "write"] {
-            let names = ["p50_ms", "p99_ms", "mean_ms"];
-            let figures = pick(&times[measure][format!("{kind}s")], &names);
-            for &name in &names[..columns] {
-                known[format!("{kind}{suffix}_{name}")] = figures[name].clone();
-            }
-            known[format!("{kind}{suffix}")] = figures;
-        }
-    }
-    known
-}
-
 #[test]
-fn figures_of_a_run_a_check_and_a_sweep_match_a_recount() {
+fn figures_of_a_run_and_a_check_match_a_recount() {
     let text = |rate| {
         format!(
             "{FAULTS}duration = '13s'\n\
@@ -366,15 +336,14 @@ fn figures_of_a_run_a_check_and_a_sweep_match_a_recount() {
     let seeds = requests.each_ref().map(|requests| Selection(requests.iter().collect()));
     let all = Selection(requests.iter().flatten().collect());
     let mut repeated = RepeatedRun::default();
-    runs.iter().for_each(|run| repeated.add(summarize(run), &run.compact_history));
+    runs.iter().for_each(|run| repeated.add(run));
 
     let mut known = seeds[0].summary();
     for path in ["/unknown", "/rejected", "/stale/count", "/latency/writes/censored", "/levels/0/age/p99_ms"]
     {
         assert!(known.pointer(path).and_then(Value::as_f64) > Some(0.0), "the faults did not affect {path}");
     }
-    let by_seed = seeds.each_ref().map(|seed| union(seed.pooled_figures(), json!({ "faults": 2 })));
-    known["repetitions"] = union(all.pooled_figures(), json!({ "runs": by_seed }));
+    known["stale"] = all.stale();
     let mut table = Table::default();
     let summary = repeated.finish().unwrap();
     known["worst_reads"] = summary
@@ -395,12 +364,14 @@ fn figures_of_a_run_a_check_and_a_sweep_match_a_recount() {
         &seeds[0].read_figures(),
         &check_history(&histories[0])["levels"][0],
     );
-    table.recount(
-        "sweep: ",
-        CASE,
-        &recount_sweep(&seeds, &all),
-        &sweep_output(&text(100), runs.into_iter().map(RunSamples::from).collect()),
-    );
+    let results = &summary.results;
+    table.recount("results: ", "Recount of two seeds", &all.results(), &json!(results.all_seeds.whole_run));
+    let mut each_seed = Table::default();
+    for (seed, results) in seeds.iter().zip(&results.seeds) {
+        each_seed.recount("", CASE, &seed.results(), &json!(results.figures.whole_run));
+        assert_eq!(results.faults, 2);
+    }
+    each_seed.assert_right();
     table.verify("recount");
 }
 
@@ -416,18 +387,22 @@ fn advice_matches_a_recount() {
     let history = configuration.simulate(1).unwrap().history;
     let requests = requests(&history);
     let [workload, probes] = [false, true].map(|is_probe| {
-        Selection(requests.iter().filter(|it| (it.session == u32::MAX) == is_probe).collect())
+        Selection(requests.iter().filter(|it| (it.session == u32::MAX - 1) == is_probe).collect())
     });
     let fresh = |reads: &Selection<'_>| proportion(reads.answered_reads().each(|read| read.age_ms() < 10.0));
-    let latencies = workload.latencies(|it| it.intended);
     let known = json!({
-        "fresh": fresh(&probes)["rate"], "probes": fresh(&probes)["n"], "seeds": 1,
+        "fresh": fresh(&probes)["rate"], "probes": fresh(&probes)["n"],
         "workload_fresh": fresh(&workload)["rate"], "single_replica_reads": 1,
-        "availability": proportion(workload.each(|it| it.is_answered()))["rate"],
-        "read_p99_ms": latencies["reads"]["p99_ms"], "write_p99_ms": latencies["writes"]["p99_ms"],
     });
-    assert!(known["fresh"].as_f64() < Some(1.0) && known["availability"].as_f64() < Some(1.0), "{known}");
-    let result = query.evaluate(candidate, &Measurements::from_iter(configuration.sample(1)));
+    let result = query.evaluate(candidate, &ResultTable::from_iter(configuration.sample(1)));
+    assert!(
+        known["fresh"].as_f64() < Some(1.0) && result.results.figure(Measure::Failed).count > Some(0),
+        "{known}"
+    );
+    // The figures of the workload do not include the probes.
+    let mut without_probes = Table::default();
+    without_probes.recount("", CASE, &workload.results(), &json!(result.results.all_seeds.whole_run));
+    without_probes.assert_right();
     let mut table = Table::default();
     table.recount("advise: candidates.", CASE, &known, &json!(result));
     table.verify("recounted-advice");

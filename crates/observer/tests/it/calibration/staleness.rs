@@ -7,11 +7,11 @@ use chinwag_history::history::{
     ConsistencyLevel, History, HistoryHeader, Operation, OperationKind, OperationOutcome, RecordedVersion,
     Region,
 };
-use chinwag_history::metrics::{MetricsSettings, VisibilitySamples, measure, millis, sample_staleness};
+use chinwag_history::metrics::{MetricsSettings, VisibilitySamples, measure, millis, read_outcomes};
 use chinwag_observer::experiment::ExperimentResults;
+use chinwag_observer::measures::{Measure, ResultTable};
 use chinwag_observer::sessions::GuaranteeOutcome;
 use chinwag_observer::summary::{RunDetails, RunSummary};
-use chinwag_observer::sweep::{Measurements, RunSamples};
 use chinwag_observer::workload::{Workload, WorkloadKeys};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -138,13 +138,8 @@ fn probes_resolve_simulated_links() {
             known,
             age_ms,
         );
-        let pooled = Measurements::from_iter(runs.map(RunSamples::from)).visibility.unwrap().reached;
-        table.row(
-            "sweep: visibility.reached.t_ms",
-            format!("{case}, two seeds"),
-            known,
-            pooled[1].t_ms.unwrap(),
-        );
+        let pooled = ResultTable::from_iter(runs.iter().map(ExperimentResults::samples));
+        table.value(&pooled, Measure::FreshAfterMs, format!("{case}, two seeds"), known);
     }
     table.verify("simulated-delays");
 }
@@ -193,7 +188,7 @@ fn intervals_of_fresh_after_cover_the_true_times() {
                     }
                     offset_ms - 20.0 * libm::log(1.0 - rng.random::<f64>())
                 });
-                sample_staleness(&CompactHistory::from_history(&history)).visibility.unwrap()
+                visibility_samples(&history)
             }));
             let curve = VisibilitySamples::pool(&Vec::from_iter(&samples)).curve();
             for (covered, threshold) in covered.iter_mut().zip(curve.reached) {
@@ -216,11 +211,19 @@ fn intervals_of_fresh_after_cover_the_true_times() {
     table.verify("visibility-coverage");
 }
 
+fn visibility_samples(history: &History) -> VisibilitySamples {
+    let history = CompactHistory::from_history(history);
+    let mut samples = VisibilitySamples::default();
+    let end_ns = history.end_ns();
+    read_outcomes(&history).for_each(|read| samples.add(&read.verdict, end_ns));
+    samples
+}
+
 /// The delay depends on the period or the seed, which the test for independent reads cannot notice.
 #[test]
 fn intervals_widen_if_periods_or_seeds_disagree() {
     let lag_ms = |batch: u64| if batch % 5 < 3 { 10.0 } else { 50.0 };
-    let samples = |history| sample_staleness(&CompactHistory::from_history(&history)).visibility.unwrap();
+    let samples = |history| visibility_samples(&history);
     let high_ms = |samples: VisibilitySamples| samples.curve().reached[0].high_ms.unwrap();
     let seeds = Vec::from_iter((0..5).map(|seed| samples(probe_model(200, 2000, seed, |_| lag_ms(seed)))));
     assert!(high_ms(VisibilitySamples::pool(&Vec::from_iter(&seeds))) > 50.0);

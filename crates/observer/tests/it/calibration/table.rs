@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 
 use chinwag_history::text::counted;
+use chinwag_observer::measures::{Measure, ResultTable};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -118,13 +119,43 @@ impl Table {
         self.rows.push(row(&cell));
     }
 
+    /// Adds a row for the value of `measure` over a whole run.
+    pub(super) fn value(
+        &mut self,
+        results: &ResultTable,
+        measure: Measure,
+        case: impl Display,
+        known: Known,
+    ) {
+        self.row(
+            &format!("results: {measure}.value"),
+            case,
+            known,
+            results.figure(measure).value.unwrap_or(f64::NAN),
+        );
+    }
+
+    /// Adds a row for the count of `measure` over a whole run, which must leave no request uncertain.
+    pub(super) fn count(
+        &mut self,
+        results: &ResultTable,
+        measure: Measure,
+        case: impl Display,
+        known: Known,
+    ) {
+        let figure = results.figure(measure);
+        let count = figure.count.filter(|_| figure.uncertain == 0).map_or(f64::NAN, |count| count as f64);
+        self.row(&format!("results: {measure}.count"), case, known, count);
+    }
+
     /// Compares every number in `known` with the number at the same place in `output`, and adds one row for the
     /// fields of each object. The names of the figures begin with `prefix`. Times may differ by the 0.1 % of a
     /// histogram and by a microsecond.
     pub(super) fn recount(&mut self, prefix: &str, case: &str, known: &Value, output: &Value) {
         let mut objects: BTreeMap<String, (BTreeSet<String>, usize)> = BTreeMap::new();
         visit_numbers(known, output, prefix, &mut |path, known, measured| {
-            let tolerance = if path.ends_with("ms") { known * 1e-3 + 1e-3 } else { 1e-9 };
+            let tolerance =
+                if path.ends_with("ms") || path.ends_with("ms.value") { known * 1e-3 + 1e-3 } else { 1e-9 };
             if !measured.as_f64().is_some_and(|measured| (measured - known).abs() <= tolerance) {
                 self.wrong_rows.push(format!("{path} is {measured}, not {known} ({case})\n"));
             }
@@ -141,20 +172,22 @@ impl Table {
         }
     }
 
+    /// Asserts that every measured value agrees with its known answer.
+    #[track_caller]
+    pub(super) fn assert_right(&self) {
+        assert!(!self.rows.is_empty(), "the table has no rows");
+        let [wrong, all] = [&self.wrong_rows, &self.rows].map(|rows| rows.concat());
+        assert!(wrong.is_empty(), "wrong figures:\n{wrong}\nall figures:\n{all}");
+    }
+
     /// Asserts that every measured value agrees with its known answer, and that the manual lists the same
     /// figures after the marker `<!-- table: NAME -->`. The values in the manual are not compared, because
     /// harmless changes to the simulation alter them. Updates the manual if `UPDATE_DOCS` is set.
     #[track_caller]
     pub(super) fn verify(self, name: &str) {
-        assert!(!self.rows.is_empty(), "the table has no rows");
+        self.assert_right();
         let table =
             format!("\n\n| Figure | Case | Known | Measured |\n|---|---|--:|--:|\n{}\n", self.rows.concat());
-        assert!(
-            self.wrong_rows.is_empty(),
-            "wrong figures:\n{}\nall figures:{table}",
-            self.wrong_rows.concat()
-        );
-
         let _guard = PAGE_LOCK.lock();
         let page = std::fs::read_to_string(PAGE).unwrap();
         let marker = format!("<!-- table: {name} -->");

@@ -20,14 +20,18 @@ fn simulate(text: &str, settings: &str, seed: u64) -> ExperimentResults {
 #[cfg(feature = "long")]
 #[test]
 fn bounded_reads_in_three_regions_are_local_and_as_fast_as_reads_at_one() {
+    use chinwag_observer::measures::{Measure, ResultTable};
+
     let [one, strict, bounded] = ["one", "strict_quorum", "quorum_within_500ms"].map(|level| {
         let results = simulate(REGIONS, &format!("consistency = '{level}'\nduration = '8s'"), 1);
         assert_eq!(results.violations, []);
-        results.summarize(String::new(), String::new())
+        ResultTable::from_iter([results.samples()])
     });
-    assert!(bounded.local_reads.rate >= Some(0.99), "{:?}", bounded.local_reads);
-    assert!(bounded.stale.count > 0 && bounded.stalest_ms <= Some(500.0), "{:?}", bounded.stalest_ms);
-    let [one, strict, bounded] = [one, strict, bounded].map(|run| run.latency.reads.p50_ms.unwrap());
+    let [local, stalest_ms] =
+        [Measure::LocalReads, Measure::StalestMs].map(|it| bounded.figure(it).value.unwrap());
+    assert!(local >= 0.99 && 0.0 < stalest_ms && stalest_ms <= 500.0, "{local}, {stalest_ms}");
+    let [one, strict, bounded] =
+        [one, strict, bounded].map(|run| run.figure(Measure::ReadP50Ms).value.unwrap());
     assert!(bounded <= 1.2 * one && 10.0 * bounded <= strict, "{one}, {strict}, {bounded}");
 }
 

@@ -4,7 +4,7 @@ use chinwag_history::check::{CheckMetric, CheckSettings, CheckVerdict, check, re
 use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{History, Operation};
 use chinwag_history::invariants::{Invariant, check_data_type_invariants};
-use chinwag_history::metrics::sample_staleness;
+use chinwag_history::metrics::read_outcomes;
 use chinwag_observer::experiment::RunOptions;
 use chinwag_observer::spec::{ExperimentFile, Override};
 
@@ -34,7 +34,7 @@ fn reads_are_stale_only_below_strict_quorum_and_nothing_is_lost() {
             let results = simulate(PARTITION, mix, consistency);
             assert_eq!(results.violations, [], "{mix} at {consistency}");
             assert_eq!(
-                sample_staleness(&results.compact_history).stale.count > 0,
+                read_outcomes(&results.compact_history).any(|read| read.verdict.missing > 0),
                 is_stale,
                 "{mix} at {consistency}"
             );

@@ -2,6 +2,7 @@
 
 use chinwag_history::history::OperationOutcome;
 use chinwag_history::metrics::{MetricsSettings, measure};
+use chinwag_observer::measures::{Measure, ResultTable};
 use chinwag_observer::overview::overview;
 use chinwag_observer::spec::ExperimentFile;
 
@@ -113,7 +114,8 @@ fn immediate_reads_are_fresh_at_the_first_replica_and_after_crossing_a_link() {
         ));
         let metrics = measure(&results.compact_history, &MetricsSettings::default());
         assert!(expected.contains(&metrics.stale.rate.unwrap()), "{routing}: {:?}", metrics.stale);
-        assert_eq!((metrics.local_reads.rate, metrics.nodes.len()), (Some(1.0), 4));
+        let local = ResultTable::from_iter([results.samples()]).figure(Measure::LocalReads);
+        assert_eq!((local.value, metrics.nodes.len()), (Some(1.0), 4));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs without traces must equal runs with traces, or a failing seed could not be replayed.
 
-use chinwag_history::metrics::{MetricsSettings, measure, sample_staleness};
+use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_observer::spec::ExperimentFile;
 
 use super::*;
@@ -24,15 +24,15 @@ fn verification_sends_the_same_packets_and_finds_the_same_stale_reads() {
     let verified = lossy_experiment().verify().unwrap();
     assert!(verified.history.operations.iter().all(|operation| operation.spans.is_empty()));
     assert_eq!(verified.trace, traced.trace);
-    let stale = sample_staleness(&verified.compact_history).stale;
+    let stale = measure(&verified.compact_history, &MetricsSettings::default()).stale;
     assert!(stale.count > 0);
-    assert_eq!(stale, measure(&traced.compact_history, &MetricsSettings::default()).stale.proportion());
+    assert_eq!(stale, measure(&traced.compact_history, &MetricsSettings::default()).stale);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn traced_trial_differs_only_in_its_spans() {
-    let options = |traces| RunOptions { traces, history_only: true, ..RunOptions::default() };
+    let options = |traces| RunOptions { traces, checks_invariants: false, ..RunOptions::default() };
     let untraced = lossy_experiment().simulate(options(false)).unwrap().history.operations;
     let mut traced = lossy_experiment().simulate(options(true)).unwrap().history.operations;
     assert_ne!(traced, untraced);
