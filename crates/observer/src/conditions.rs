@@ -283,8 +283,8 @@ mod tests {
             (
                 "topology.preset = 'four-node'\n\
                  replication = { anti_entropy = 'off', read_repair = 'off', hinted_handoff = 'off' }",
-                "anti-entropy off (not every 10s), no read repair, no hinted handoff, the four-node preset, \
-                 data in memory",
+                "anti-entropy off (not every 10s), no read repair, no hinted handoff, and therefore strict quorums, \
+                 the four-node preset, data in memory",
             ),
         ] {
             let text = describe_settings([&configuration(settings)], true).replace("\n  ", " ");
@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn swept_settings_and_external_stores_are_not_described() {
-        let swept = ["", "replication.anti_entropy = 'off'\nsimulation.sync_time = '5ms'"].map(configuration);
+        let swept =
+            ["", "replication.anti_entropy = 'off'\nreplication.read_repair = 'off'"].map(configuration);
         assert_eq!(
             describe_settings(&swept, true),
             format!(

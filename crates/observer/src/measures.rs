@@ -201,7 +201,7 @@ impl Measure {
                  regions, no other node."),
             Self::Lost => ("lost writes", Rate,
                 "The acknowledged writes that disappeared, although no client that had seen them, and no blind put \
-                 that began after their acknowledgment, replaced them."),
+                 that began after their acknowledgment, replaced them. Linearizable registers lack this measure."),
             Self::LostToDisk => ("lost with a disk", Rate,
                 "The acknowledged writes whose last copy was on a disk that was lost."),
             Self::LostToClockSkew => ("lost to clock skew", Rate,

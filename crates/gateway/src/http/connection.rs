@@ -171,9 +171,8 @@ impl HttpConnection {
     /// clients with short timeouts could otherwise keep the node busy with rejections.
     fn earliest_overloaded_response(&self, age: InputAge) -> Option<Instant> {
         let overloaded_at = self.activity.lock().overloaded_at?;
-        (overloaded_at..overloaded_at + RETRY_DELAY)
-            .contains(&age.began_at)
-            .then(|| age.began_at + RETRY_DELAY)
+        let is_too_soon = overloaded_at < age.began_at && age.began_at < overloaded_at + RETRY_DELAY;
+        is_too_soon.then(|| age.began_at + RETRY_DELAY)
     }
 
     /// Applies the handling that all responses share: `HEAD`, memory accounting and common headers.

@@ -509,8 +509,10 @@ impl<'a> CheckRun<'a> {
         let counts_lost_writes =
             settings.wants(CheckMetric::LostUpdate) && settings.model != DataModel::Counter;
         self.report.lost = counts_lost_writes.then(|| Proportion::new(self.lost.0, self.lost.1));
-        let has_overwrites =
-            counts_lost_writes && self.imported.is_none() && self.history.model() == DataModel::Register;
+        let has_overwrites = counts_lost_writes
+            && self.imported.is_none()
+            && self.history.model() == DataModel::Register
+            && !self.history.compare_and_set;
         self.report.overwritten = has_overwrites.then(|| OverwrittenWrites::of(self.history));
         self.report.registers = self.registers.report(settings);
         if matches!(settings.model, DataModel::Set | DataModel::List) {

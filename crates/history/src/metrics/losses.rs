@@ -132,6 +132,7 @@ struct KeyLosses<'a> {
     key: &'a str,
     order: &'a WriteOrder<'a>,
     evidence: Option<LossEvidence<'a>>,
+    is_mergeable: bool,
     /// `None` unless a put overwrites the key's value.
     overwrites: Option<Overwrites<'a>>,
     /// The writes that are part of the final state, and the siblings that other writes have superseded.
@@ -171,7 +172,16 @@ impl<'a> KeyLosses<'a> {
             }
         };
         let overwrites = (model == DataModel::Register).then(|| Overwrites::new(order));
-        Self { key, order, evidence, overwrites, kept, possibly_kept, last_read_ns }
+        Self {
+            key,
+            order,
+            evidence,
+            is_mergeable: model.is_mergeable(),
+            overwrites,
+            kept,
+            possibly_kept,
+            last_read_ns,
+        }
     }
 
     fn fates(&self, index: WriteIndex) -> Fates {
@@ -205,8 +215,13 @@ impl<'a> KeyLosses<'a> {
         let all_losses = self.evidence.map(|it| it.disk_losses).unwrap_or_default();
         let start_ns = write.sent.max(self.last_read_ns[index as usize].unwrap_or(0));
         let losses = all_losses.iter().filter(|loss| (start_ns..end_ns).contains(&loss.at_ns));
-        let mut had_last_copy =
-            losses.map(|loss| Some(loss.last_copies.as_ref()?.contains(&(self.key.to_owned(), write.dot?))));
+        // In a counter or a set, a later version of the same actor includes the write.
+        let included_in = |dot: RecordedDot| {
+            let last = if self.is_mergeable { RecordedDot { seq: u64::MAX, ..dot } } else { dot };
+            (self.key.to_owned(), dot)..=(self.key.to_owned(), last)
+        };
+        let mut had_last_copy = losses
+            .map(|loss| Some(loss.last_copies.as_ref()?.range(included_in(write.dot?)).next().is_some()));
         let has_spare_copy = write.replicas.len() > all_losses.len();
         is_violated(
             had_last_copy.clone().any(|it| it == Some(true)),

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use chinwag_fuzz_net::{FaultTable, Scenario};
+use chinwag_fuzz_net::{FaultTable, Scenario, SimulationSettings};
 use chinwag_history::history::HistoryHeader;
 use chinwag_node::{BucketKind, WallClock};
 use chinwag_sim::{Testbed, virtual_time_runtime};
@@ -133,6 +133,10 @@ impl Experiment {
         let header = self.header();
         let phases = self.phases();
         let divergence_cause = DivergenceCause::find(&self.cluster, &self.scenario);
+        let SimulationSettings { startup_time, reconnect_after_restart, reconnect_after_heal, .. } =
+            self.scenario.simulation;
+        let repair_delay = startup_time.max(reconnect_after_restart).max(reconnect_after_heal)
+            + self.cluster.hint_period.unwrap_or_default();
         let Self { scenario, workload, mut keys, .. } = self;
         let plan = workload.plan()?;
         keys.extend(plan.inserted(scenario.duration()));
@@ -140,6 +144,7 @@ impl Experiment {
             scenario,
             phases,
             divergence_cause,
+            repair_delay,
             plan,
             keys,
             header,

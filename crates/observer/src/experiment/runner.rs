@@ -87,6 +87,8 @@ pub struct Runner<'a> {
     pub(super) scenario: Scenario,
     pub(super) phases: Vec<Phase>,
     pub(super) divergence_cause: Option<DivergenceCause>,
+    /// The time by which the settings may delay the repair of the last missed write, after the scenario has ended.
+    pub(super) repair_delay: Duration,
     pub(super) plan: WorkloadPlan,
     pub(super) keys: Vec<String>,
     pub(super) header: HistoryHeader,
@@ -132,7 +134,7 @@ impl Runner<'_> {
         let is_awaited = self.options.checks_invariants
             || self.divergence_cause.is_none()
             || self.phases.iter().any(|phase| phase.is_recovery);
-        if is_awaited { policy.timeout } else { Duration::ZERO }
+        if is_awaited { policy.timeout + self.repair_delay } else { Duration::ZERO }
     }
 
     #[expect(clippy::too_many_lines, reason = "the stages of a run share most of their state")]
@@ -218,15 +220,14 @@ impl Runner<'_> {
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
             .filter(|_| writes_until < duration && workload.reads < 1.0 && workload.trace.is_none());
         let disk_losses = disk_losses(&scenario, start - zero, inspector.as_ref());
-        // The final state does not include registers. The check of linearizability finds their losses.
-        let evidence = (!compare_and_set).then_some(LossEvidence {
-            state: &state,
-            is_complete,
-            final_reads: &final_reads,
-            disk_losses: &disk_losses,
-        });
+        let evidence =
+            LossEvidence { state: &state, is_complete, final_reads: &final_reads, disk_losses: &disk_losses };
         let mut results = ExperimentResults {
-            lost_writes: lost_writes(&compact_history, evidence),
+            lost_writes: if compare_and_set {
+                Vec::new()
+            } else {
+                lost_writes(&compact_history, Some(evidence))
+            },
             load: LoadSummary { writes_stopped, ..pacing.summary(&compact_history) },
             unsent: pacing.unsent,
             history,

@@ -184,6 +184,10 @@ impl ExperimentResults {
         let applies = |measure: &Measure| match measure {
             Measure::SiblingReads => history.model() == DataModel::Siblings,
             Measure::DeletedReads => history.model() != DataModel::Counter,
+            // A linearizable register orders concurrent writes without losing one. The check of linearizability finds any other loss.
+            _ if *measure == Measure::Lost || Measure::LOSS_CAUSES.iter().any(|(_, it)| it == measure) => {
+                !self.history.header.compare_and_set
+            }
             _ => true,
         };
         let measures = Measure::ALL.iter().copied().filter(applies).collect();

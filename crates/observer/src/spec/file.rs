@@ -174,8 +174,8 @@ impl ExperimentFile {
         let replay = self.traces.load(&mut document)?;
         remove_replaced_rate(&mut document);
         let model = StoreModel::load(&mut document)?;
-        let defaults = || model.iter().flat_map(|model| &model.settings).chain(&self.defaults);
-        let mut spec = read_with_defaults(&mut document, defaults())?;
+        let defaults = model.iter().flat_map(|model| &model.settings).chain(&self.defaults);
+        let mut spec = read_with_defaults(&mut document, defaults)?;
         if let Some(settings) = ycsb_settings {
             spec.workload = settings.apply_to(&spec.workload);
         }
@@ -186,8 +186,9 @@ impl ExperimentFile {
         }
         spec.workload.replay = replay;
         if let Some(model) = &model {
-            let unchanged = read_with_defaults(&mut Document::parse(&self.path, "")?, defaults())?;
-            model.check(&document, &spec, &unchanged)?;
+            let mut unchanged = Document::parse(&self.path, "")?;
+            self.defaults.iter().chain(&model.settings).try_for_each(|setting| unchanged.apply(setting))?;
+            model.check(&document, &spec, &read(&unchanged)?)?;
         }
         spec.replication.model.clone_from(&model);
         finish(&document, spec)

@@ -1,6 +1,6 @@
 //! The settings that would have no effect, because they configure a mechanism that other settings turn off.
 
-use chinwag_fuzz_net::SimulationSettings;
+use chinwag_fuzz_net::{SimulationSettings, StepKind};
 use chinwag_node::{ReadFanout, ReadRepair};
 
 use super::error::{InvalidSetting, SpecProblem};
@@ -30,12 +30,14 @@ impl ExperimentSpec {
     fn dependencies(&self) -> Vec<Dependency> {
         const HINTS: &str = "hinted handoff (--hinted-handoff on)";
         const REPAIRS: &str = "a bucket kind other than `register`";
+        const CRASH: &str = "a crash and a restart";
         const OPEN_LOOP: &str = "an open loop (--arrivals poisson)";
 
         let Self { replication, workload, scenario, .. } = self;
         let (default, default_workload) = (ReplicationSpec::default(), WorkloadSpec::default());
         let has_repairs = !self.kind().has_registers();
         let has_hints = has_repairs && replication.hinted_handoff;
+        let has_crash = scenario.uses(StepKind::Crash);
         let is_open_loop = workload.arrivals != Arrivals::Closed;
         vec![
             // The other kinds retain no deletes, so `off` describes them correctly.
@@ -60,6 +62,10 @@ impl ExperimentSpec {
                 workload.pattern == Some(KeyPattern::Clustered), "the pattern `clustered` (--pattern)"),
             ("simulation.sync_time", scenario.simulation.sync_time != SimulationSettings::default().sync_time,
                 scenario.disk().is_some() || !has_repairs, "the table [disk], or registers"),
+            ("simulation.startup_time", !scenario.simulation.startup_time.is_zero(), has_crash, CRASH),
+            ("simulation.reconnect_after_restart", !scenario.simulation.reconnect_after_restart.is_zero(), has_crash, CRASH),
+            ("simulation.reconnect_after_heal", !scenario.simulation.reconnect_after_heal.is_zero(),
+                scenario.uses(StepKind::Partition) || scenario.uses(StepKind::Block), "a network partition or a block"),
         ]
     }
 }

@@ -94,13 +94,19 @@ impl StoreModel {
         if !unchanged.replication.strict && !unchanged.replication.has_fallbacks() {
             return Err(invalid("`strict = false` requires hinted handoff without a window".to_owned()));
         }
+        // The other tables may have defaults for workloads and faults that this experiment lacks.
+        if let Some(ignored) = unchanged.ignored_settings().find(|it| it.path.starts_with("replication.")) {
+            return Err(invalid(ignored.to_string()));
+        }
         let [settings, defaults] = [spec, unchanged].map(|it| json!(it));
         for name in &self.not_modelled {
             let step: Result<_, ValueError> = StepKind::deserialize(name.as_str().into_deserializer());
             let path = full_path(name);
             let (location, what) = match (step, setting_value(&defaults, &path)) {
                 (Ok(kind), _) if spec.scenario.uses(kind) => (LIKE, format!("`{name}` steps")),
-                (Err(_), Some(default)) if setting_value(&settings, &path) != Some(default) => {
+                (Err(_), Some(default))
+                    if document.is_set(&path) && setting_value(&settings, &path) != Some(default) =>
+                {
                     (path.as_str(), format!("the setting `{name}`"))
                 }
                 (Err(_), None) => {

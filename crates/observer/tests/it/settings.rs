@@ -64,9 +64,9 @@ const CASES: &[(&str, &str, &[&str])] = &[
     ("", "simulation.client_latency = '1ms'", &[]),
     ("", "simulation.service_time = '1ms'", &[]),
     ("kind = 'register'", "simulation.sync_time = '10ms'", &[""]),
-    ("CRASH", "simulation.startup_time = '200ms'", &[]),
-    ("CRASH", "simulation.reconnect_after_restart = '2s'", &[]),
-    ("PARTITION", "simulation.reconnect_after_heal = '2s'", &[]),
+    ("CRASH", "simulation.startup_time = '200ms'", &[""]),
+    ("CRASH", "simulation.reconnect_after_restart = '2s'", &[""]),
+    ("PARTITION", "simulation.reconnect_after_heal = '2s'", &[""]),
 ];
 
 fn resolve(settings: &str) -> Result<ExperimentSpec, SpecError> {
@@ -184,11 +184,11 @@ fn model_file_equals_its_flags_and_mistakes_in_it_are_errors() {
         std::fs::write(&file, format!("description = 'Like my store.'\n{text}")).unwrap();
         resolve(&format!("like = '{}'; {settings}", file.path().display()))
     };
-    let model = "not_modelled = ['crash', 'n']\nreplication = { strict = true, kind = 'lww' }\nsimulation.startup_time = '1s'";
+    let model = "not_modelled = ['crash', 'n']\nreplication = { strict = true, kind = 'lww' }\nworkload.routing = 'random'";
     let mut spec = like(model, "").unwrap();
     assert_eq!(spec.replication.model.take().unwrap().description, "Like my store.");
     spec.replication.like = None;
-    assert_eq!(spec, resolve("strict = true; kind = 'lww'; simulation.startup_time = '1s'").unwrap());
+    assert_eq!(spec, resolve("strict = true; kind = 'lww'; routing = 'random'").unwrap());
     for (text, settings, message) in [
         (model, "CRASH", "does not cover `crash` steps"),
         (model, "n = 2", "does not cover the setting `n`"),
@@ -200,10 +200,30 @@ fn model_file_equals_its_flags_and_mistakes_in_it_are_errors() {
         ),
         ("not_modelled = ['crashes']\nreplication.strict = true", "", "neither a kind of step nor a setting"),
         ("not_modelled = []\nreplication = { strict = true, hints = 1 }", "", "which sets `hints`"),
+        (
+            "not_modelled = []\nreplication = { strict = true, hinted_handoff = 'off', hint_period = '5s' }",
+            "",
+            "requires hinted",
+        ),
         ("replication.strict = true", "", "missing field `not_modelled`"),
     ] {
         let error = like(text, settings).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
     }
     assert!(resolve("like = 'riak'").unwrap_err().hint().unwrap().contains("garage, couchdb or cassandra"));
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn run_waits_for_the_longest_delays_after_a_fault() {
+    for settings in [
+        "CRASH; simulation.startup_time = '70s'",
+        "CRASH; simulation.reconnect_after_restart = '70s'",
+        "PARTITION; simulation.reconnect_after_heal = '70s'",
+        "CRASH; hint_period = '3m'; anti_entropy = 'off'",
+    ] {
+        let experiment = resolve(&format!("nodes = 4; {settings}")).unwrap().experiment(1).unwrap();
+        let results = experiment.simulate(chinwag_observer::experiment::RunOptions::default()).unwrap();
+        assert_eq!(results.violations, [], "{settings}");
+    }
 }

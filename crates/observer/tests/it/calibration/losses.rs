@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_history::history::History;
+use chinwag_history::history::{History, Operation};
 use chinwag_observer::measures::Measure::{
     DeletedReads, Lost, LostToConcurrentWrite, LostToDisk, LostToStaleRead, LostToUnknownCause, SiblingReads,
 };
@@ -55,6 +55,19 @@ fn planted_writes_are_lost_with_their_only_disk() {
             table.count(&results, measure, case, Exactly(count));
         }
     }
+    let counters = include_str!("../../../../../scenarios/lost-disk.toml")
+        .replace("workload = \"f\"", "workload = 'counters'");
+    let results = simulate(&counters, 1);
+    let only_at_node0 =
+        |it: &&Operation| it.is_acknowledged_write() && (3_000_000_000..6_000_000_000).contains(&it.sent);
+    let lost =
+        results.history.operations.iter().filter(only_at_node0).filter(|it| it.node == "node0").count();
+    table.count(
+        &tabulate(&results),
+        LostToDisk,
+        "The increments of the isolated node in `lost-disk`: recount",
+        Exactly(lost as f64),
+    );
     table.verify("lost disks");
 }
 
