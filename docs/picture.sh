@@ -14,7 +14,7 @@ cat >>"$report" <<'HTML'
   .export, .vega-bindings { display: none; }
 </style>
 HTML
-flags=(--headless --disable-gpu --hide-scrollbars --window-size=900,620 --force-device-scale-factor=2 --virtual-time-budget=5000)
+flags=(--headless --disable-gpu --hide-scrollbars --window-size=900,530 --force-device-scale-factor=2 --virtual-time-budget=5000)
 # Chromium's sandbox does not start as root.
 if [ "$(id -u)" = 0 ]; then flags+=(--no-sandbox); fi
 chromium "${flags[@]}" --screenshot=docs/images/report.png "file://$report"

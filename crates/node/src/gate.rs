@@ -60,6 +60,9 @@ const PEER_PRIORITY_MAX: Duration = Duration::from_millis(100);
 const REJECTIONS_PER_TURN: usize = 8;
 /// The most rejections that the gate saves up for a burst.
 const REJECTION_CREDIT_MAX: usize = 256;
+/// The time for which the gate counts as overloaded after it has used up its rejections. A node whose processor time is throttled
+/// can drain its queue in each of its periods, and still be overloaded.
+const OVERLOAD_PERIOD: Duration = Duration::from_secs(1);
 pub(crate) const SLOW_DISK: &str = "the node's disk is too slow for the reads that are waiting";
 
 /// The limits and the queue that the requests of all of a node's connections share.
@@ -93,6 +96,8 @@ struct GateState {
     rejection_credit: usize,
     /// The request permits of the rejections that the gate has sent and not earned, oldest first.
     unearned_rejections: VecDeque<OwnedSemaphorePermit>,
+    /// The end of the latest [`OVERLOAD_PERIOD`].
+    overloaded_until: Option<Instant>,
     is_closed: bool,
 }
 
@@ -173,6 +178,7 @@ impl Gate {
             expired: BTreeMap::new(),
             rejection_credit: REJECTION_CREDIT_MAX,
             unearned_rejections: VecDeque::new(),
+            overloaded_until: None,
             is_closed: false,
         };
         Self {
@@ -242,6 +248,9 @@ impl Gate {
             _ => state.queue.admit(lane, deadline, now),
         };
         let latest_start = match admitted {
+            Ok(()) if state.overloaded_until > Some(now) && lane != Lane::PROBES => {
+                deadline.latest_start_under_load()
+            }
             Ok(()) => deadline.latest_start(),
             Err(_) if state.rejection_credit == 0 => deadline.latest_start_under_load(),
             Err(wait) => {
@@ -312,6 +321,9 @@ impl Gate {
             }
             let error = self.reject_for_backlog(now - request.deadline().arrived_at);
             rejections.push((request, error));
+        }
+        if state.rejection_credit == 0 {
+            state.overloaded_until = Some(now + OVERLOAD_PERIOD);
         }
         rejections
     }
@@ -548,5 +560,21 @@ mod tests {
         advance(Duration::from_millis(2001)).await;
         assert!(gate.next_in(&TimeSlice::begin()).is_none());
         assert_eq!(gate.state.lock().expired.len(), 3 + 44 - 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_must_start_within_a_quarter_of_their_timeout_for_a_second_after_a_flood_of_rejections()
+    {
+        for (pause_ms, can_start) in [(900, false), (1100, true)] {
+            let gate = new_gate();
+            submit(&gate, 300);
+            advance(Duration::from_millis(6001)).await;
+            assert_eq!(rejections_after(&gate, 0), 300);
+            assert!(gate.state.lock().is_idle());
+            advance(Duration::from_millis(pause_ms)).await;
+            assert_eq!(submit(&gate, 1), 0);
+            advance(Duration::from_millis(2001)).await;
+            assert_eq!(gate.next_in(&TimeSlice::begin()).is_some(), can_start);
+        }
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn phase_chart(configurations: &[(&str, &ResultTable)]) -> Markup {
             "x": merged(linear(value, value), json!({ "title": null })),
         },
         "layer": [
-            { "mark": "bar", "encoding": { "color": categories("configuration", &names) } },
+            { "mark": "bar", "encoding": { "color": merged(categories("configuration", &names), json!({ "legend": { "orient": "top" } })) } },
             { "mark": "rule", "encoding": { "x": { "field": low }, "x2": { "field": high } } },
         ],
     });
