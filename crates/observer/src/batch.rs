@@ -3,13 +3,14 @@
 //!
 //! ```
 //! use chinwag_observer::batch::BatchRunner;
+//! use chinwag_observer::measures::Measure;
 //! use chinwag_observer::results::Shard;
 //! use chinwag_observer::spec::ExperimentFile;
 //!
 //! let file = ExperimentFile::parse("x.toml", "duration = '100ms'\nsweep = { seeds = 2, r = [1, 2] }")?;
 //! let results = BatchRunner::default().sweep(&file.grid(&[])?, Shard::WHOLE, &mut |_event| {})?;
 //! for point in &results.points {
-//!     println!("R={}: {}", point.values[0], point.stale);
+//!     println!("R={}: {}", point.values[0], point.results.figure(Measure::Stale).rate());
 //! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
