@@ -216,24 +216,3 @@ async fn simulated_treatments_run_at_once_and_leave_no_files_when_interrupted() 
     assert_eq!(process.try_wait().unwrap().code(), Some(2));
     assert_eq!(runs().next(), None);
 }
-
-#[cfg(feature = "long")]
-#[tokio::test]
-async fn each_command_of_the_guide_on_lost_writes_prints_its_table() {
-    let guide = include_str!("../../docs/how-to/lost-writes.md").replace(" \\\n    ", " ").replace('\'', "");
-    let examples = Vec::from_iter(guide.split("```text\n$ chinwag ").skip(1));
-    assert_eq!(examples.len(), 3);
-    // A harmless change of the simulation alters the figures, but not the rows, nor which counts are zero.
-    let shape = |table: &str| {
-        let row = |line: &str| {
-            (line.split("  ").find(|it| !it.is_empty()).map(str::to_owned), line.contains(" 0 % "))
-        };
-        Vec::from_iter(table.lines().map(row))
-    };
-    for example in examples {
-        let (command, table) = example.split_once("\n```").unwrap().0.split_once('\n').unwrap();
-        let output = run(&TempDir::new().unwrap(), command).await;
-        let text = output.text().split("\nReport: ").next().unwrap();
-        assert!(text.split("\n\n").any(|printed| shape(printed) == shape(table)), "{output:?}");
-    }
-}

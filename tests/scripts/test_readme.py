@@ -1,4 +1,4 @@
-"""Runs the examples of the README and of the guide to `--like`, and requires every line that they show.
+"""Runs the examples of the README and of two guides, and requires every line that they show.
 
 Usage: CHINWAG_BINARY=target/release/chinwag pytest tests/scripts/test_readme.py
 """
@@ -66,9 +66,10 @@ def test_commands_print_the_shown_output(heading: str) -> None:
     run_transcript(example(heading, "text"))
 
 
-def test_guide_to_presets_shows_the_real_answers() -> None:
-    transcripts = re.findall(r"```text\n(.*?)```", (ROOT / "docs/how-to/like.md").read_text(), re.DOTALL)
-    assert len(transcripts) >= 4
+@pytest.mark.parametrize("guide", ["like.md", "lost-writes.md"])
+def test_guide_shows_the_real_answers(guide: str) -> None:
+    transcripts = re.findall(r"```text\n(.*?)```", (ROOT / "docs/how-to" / guide).read_text(), re.DOTALL)
+    assert len(transcripts) >= 3
     for transcript in transcripts:
         run_transcript(transcript)
 

@@ -18,7 +18,7 @@ pub use prometheus::prometheus;
 const COLUMNS: [&str; 10] =
     ["seed", "phase", "measure", "value", "low", "high", "count", "uncertain", "n", "is_lower_bound"];
 
-/// Formats the results of an experiment's treatments as the [long table](long_table).
+/// Formats the results of an experiment's treatments as CSV, with one row for each seed, phase and measure.
 #[must_use]
 pub fn csv(summaries: &[RunSummary]) -> String {
     long_table(&[], summaries.iter().map(|summary| (vec![summary.treatment.clone()], &summary.results)))
