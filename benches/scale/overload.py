@@ -53,10 +53,11 @@ def limited_cpu(cluster: ScaleCluster, cores: float) -> Iterator[None]:
 class Client(asyncio.Protocol):
     """One connection, whose replies come in the order of its requests."""
 
-    def __init__(self, request: Callable[[], bytes], outcomes: Counter[str], depth: int) -> None:
+    def __init__(self, request: Callable[[], bytes], outcomes: Counter[str], depth: int, timeout: float) -> None:
         self.request = request
         self.outcomes = outcomes
         self.depth = depth
+        self.timeout = timeout
         self.sent_at: deque[float] = deque()
         self.unparsed = b""
 
@@ -70,7 +71,7 @@ class Client(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         *lines, self.unparsed = (self.unparsed + data).split(b"\r\n")
         for outcome in filter(None, map(outcome_of, lines)):
-            is_late = time.monotonic() - self.sent_at.popleft() > TIMEOUT_SECONDS
+            is_late = time.monotonic() - self.sent_at.popleft() > self.timeout
             self.outcomes["unknown" if is_late else outcome] += 1
         if not self.sent_at:
             self.send(self.depth)
@@ -86,10 +87,15 @@ def outcome_of(line: bytes) -> str | None:
 
 
 async def connect(
-    ports: Sequence[int], count: int, request: Callable[[], bytes], outcomes: Counter[str], depth: int = 0
+    ports: Sequence[int],
+    count: int,
+    request: Callable[[], bytes],
+    outcomes: Counter[str],
+    depth: int = 0,
+    timeout: float = TIMEOUT_SECONDS,
 ) -> list[Client]:
     """Opens `count` connections. Each sends `depth` requests, and as many again once it has all their replies."""
-    clients = [Client(request, outcomes, depth) for _ in range(count)]
+    clients = [Client(request, outcomes, depth, timeout) for _ in range(count)]
     for client, port in zip(clients, itertools.cycle(ports)):
         await asyncio.get_running_loop().create_connection(lambda client=client: client, "127.0.0.1", port)
     for client in clients:
@@ -112,11 +118,11 @@ async def finish(clients: Sequence[Client]) -> None:
 
 
 async def closed_loop(
-    ports: Sequence[int], count: int, depth: int, request: Callable[[], bytes]
+    ports: Sequence[int], count: int, depth: int, request: Callable[[], bytes], timeout: float = TIMEOUT_SECONDS
 ) -> tuple[Counter, Counter]:
     """Returns the outcomes of the measured seconds, and those of all requests."""
     outcomes: Counter[str] = Counter()
-    clients = await connect(ports, count, request, outcomes, depth)
+    clients = await connect(ports, count, request, outcomes, depth, timeout)
     await asyncio.sleep(2)
     before = outcomes.copy()
     await asyncio.sleep(SECONDS)
@@ -279,7 +285,8 @@ def short_timeouts(options: argparse.Namespace, cleanup: ExitStack) -> None:
     ports = http_ports(cluster)
 
     async def together() -> list[Counter[str]]:
-        loads = closed_loop(ports, 600, 1, http_put), closed_loop(ports, 6000, 1, partial(http_put, 300))
+        # Like the Python client, these clients wait for a second beyond the timeout that they send.
+        loads = closed_loop(ports, 600, 1, http_put), closed_loop(ports, 6000, 1, partial(http_put, 300), 1.3)
         return [measured for measured, _ in await asyncio.gather(*loads)]
 
     with limited_cpu(cluster, 0.1):

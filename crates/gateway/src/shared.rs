@@ -10,6 +10,7 @@ pub(crate) mod state;
 #[cfg(test)]
 pub(crate) mod test_support;
 pub(crate) mod tls;
+pub(crate) mod turns;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

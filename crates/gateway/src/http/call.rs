@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum_core::body::Body;
 use axum_core::response::Response;
@@ -121,6 +122,19 @@ impl ApiCall {
     /// Fails if this write may have waited during a stall, and could replace a newer write.
     pub(crate) fn reject_late_write(&self, scope: WriteScope) -> Result<(), Problem> {
         self.age.check(&self.gateway.stalls, scope).map_err(|error| Problem::from_write_error(error.into()))
+    }
+
+    /// Returns the part of `timeout` that the wait for the connection's turn has left. Fails if that is less than half.
+    pub(crate) fn remaining(&self, timeout: Duration) -> Result<Duration, Problem> {
+        let wait = self.age.turn_wait;
+        if wait > timeout / 2 {
+            let detail = format!(
+                "the server has more requests than it can read, and is {} ms behind",
+                wait.as_millis()
+            );
+            return Err(Problem::new(Code::Overloaded, detail));
+        }
+        Ok(timeout.saturating_sub(wait))
     }
 
     /// Returns the kind of `bucket`, which is fetched through `client` unless it is cached.

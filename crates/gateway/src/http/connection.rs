@@ -104,14 +104,17 @@ pub(crate) async fn serve(
         this.gateway.stop.cancelled().await;
         sleep(SHUTDOWN_GRACE).await;
     };
-    tokio::select! {
-        biased;
-        _ended = &mut connection => return,
-        () = this.idle_timeout() => {}
-        () = stopped => {}
-    }
-    connection.as_mut().graceful_shutdown();
-    tokio::select! { biased; _ended = connection => {}, () = this.idle_timeout() => {} }
+    let serving = pin!(async {
+        tokio::select! {
+            biased;
+            _ended = &mut connection => return,
+            () = this.idle_timeout() => {}
+            () = stopped => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        tokio::select! { biased; _ended = connection => {}, () = this.idle_timeout() => {} }
+    });
+    this.gateway.turns.run(&this.backlog, serving).await;
 }
 
 impl PendingResponse {

@@ -129,6 +129,7 @@ pub(crate) fn max_staleness(call: &ApiCall) -> Result<MaxStaleness, Problem> {
 /// Returns a client for the request's bucket, configured from the query, and the bucket's kind.
 pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), Problem> {
     let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration);
+    let timeout = call.remaining(timeout)?;
     let consistency = call.query("consistency")?.unwrap_or_default();
     let strict = call.flag("strict")?;
     let settings = &call.gateway.settings;

@@ -85,6 +85,7 @@ fn gateway(needs_token: bool) -> Arc<GatewayState> {
     GatewayState::new(
         GatewaySettings {
             allowed_hosts: vec!["kv.example".to_owned(), "with-port.example:8080".to_owned()],
+            is_embedded: true,
             ..GatewaySettings::new(client, Authorizer::new(|| Duration::from_secs(100)))
         },
         GatewayMetrics::new(route_names()),
@@ -267,6 +268,26 @@ async fn only_the_rejection_of_a_request_that_ignores_retry_after_is_delayed() {
             while stream.read_u8().await.unwrap() != b'}' {}
         }
         assert_eq!(sent_at.elapsed().as_millis(), expected_ms, "{count} of {key} after {pause_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_turn_counts_towards_the_timeout_and_the_stall_rule() {
+    let gateway = gateway(false);
+    // The fake node has no outcome for a request that reaches it.
+    for (line, wait_ms, expected) in [
+        ("GET /v1/buckets/l/keys/k?timeout=300ms", 140, "the member's reason"),
+        ("GET /v1/buckets/l/keys/k?timeout=300ms", 160, "is 160 ms behind"),
+        ("GET /v1/buckets/l/keys/k", 1100, "the member's reason"),
+        ("PUT /v1/buckets/l/keys/k", 900, "the member's reason"),
+        ("PUT /v1/buckets/l/keys/k", 1100, "could not read this connection for over a second"),
+    ] {
+        let turns = gateway.turns.occupy().await;
+        let ((_, response), ()) = tokio::join!(biased; send_request(&gateway, line, "A: b"), async {
+            sleep(Duration::from_millis(wait_ms)).await;
+            drop(turns);
+        });
+        assert!(response.contains(expected), "{line} after {wait_ms} ms: {response}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! The state of one RESP connection, and the dispatch of its commands.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -59,7 +60,7 @@ pub(crate) async fn serve(
     let connection = RespConnection {
         transport: RespTransport::new(gateway.clone(), endpoints.remote.into(), stream),
         closing: closing(gateway.clone(), login.clone()),
-        gateway,
+        gateway: gateway.clone(),
         state,
         endpoints,
         id,
@@ -71,7 +72,8 @@ pub(crate) async fn serve(
         has_quit: false,
         rng: Xoshiro256PlusPlus::seed_from_u64(seed),
     };
-    connection.run().await;
+    let backlog = connection.transport.backlog().clone();
+    gateway.turns.run(&backlog, pin!(connection.run())).await;
 }
 
 /// Returns a future that resolves when the gateway stops, the login becomes invalid, or the client has taken too

@@ -246,7 +246,7 @@ impl CommandReader {
             READ_BYTES
         });
         let length = self.stream.read_buf(&mut (&mut self.buffer).limit(READ_BYTES)).await?;
-        self.arrived_at = Instant::now();
+        self.arrived_at = Instant::now() - self.stream.backlog().age().turn_wait;
         self.last_read_bytes = length;
         Ok(length)
     }

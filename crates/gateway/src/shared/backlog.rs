@@ -5,6 +5,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use chinwag_protocol::stall::{StallDetector, UNREAD_MAX, WriteScope};
 use chinwag_protocol::wire::ErrorResponse;
@@ -20,6 +21,8 @@ pub(crate) struct Backlog(Arc<Mutex<BacklogState>>);
 struct BacklogState {
     age: InputAge,
     read_at: Instant,
+    /// The time for which the connection has waited for its current [turn](super::turns).
+    turn_wait: Duration,
     /// Whether the cluster has failed to serve a request of the connection since the last read.
     has_failure: bool,
 }
@@ -27,9 +30,12 @@ struct BacklogState {
 /// The longest time for which a request may have waited in its connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct InputAge {
-    /// The time at which the first byte of the backlog was read.
+    /// The time at which the first byte of the backlog was ready to be read.
     pub(crate) began_at: Instant,
-    /// Whether the backlog has been left unread behind a request that failed. A client that receives successes does not give up.
+    /// The time for which the latest read has waited for the connection's turn. That time is a part of the request's timeout.
+    pub(crate) turn_wait: Duration,
+    /// Whether the backlog has been left unread for lack of a turn, or behind a request that failed. A client that receives
+    /// successes does not give up.
     was_unread: bool,
 }
 
@@ -43,7 +49,7 @@ pub(crate) struct BacklogReader<R> {
 impl InputAge {
     /// Returns the age of a request that has just arrived.
     pub(crate) fn zero() -> Self {
-        Self { began_at: Instant::now(), was_unread: false }
+        Self { began_at: Instant::now(), turn_wait: Duration::ZERO, was_unread: false }
     }
 
     /// Applies the stall rule to a write of this age.
@@ -62,20 +68,32 @@ impl Backlog {
         self.0.lock().has_failure = true;
     }
 
+    /// Records that the connection has got its turn after `wait`.
+    pub(super) fn record_turn(&self, wait: Duration) {
+        self.0.lock().turn_wait = wait;
+    }
+
     fn record_read(&self, was_empty: bool) {
         let state = &mut *self.0.lock();
         let now = Instant::now();
         let pause = now - std::mem::replace(&mut state.read_at, now);
         state.age.was_unread |= std::mem::take(&mut state.has_failure) && pause > UNREAD_MAX;
         if was_empty {
-            state.age = InputAge { began_at: now, was_unread: false };
+            (state.age.began_at, state.age.was_unread) = (now - state.turn_wait, false);
         }
+        state.age.turn_wait = state.turn_wait;
+        state.age.was_unread |= state.turn_wait > UNREAD_MAX;
     }
 }
 
 impl<R> BacklogReader<R> {
     pub(crate) fn new(reader: R) -> Self {
-        let state = BacklogState { age: InputAge::zero(), read_at: Instant::now(), has_failure: false };
+        let state = BacklogState {
+            age: InputAge::zero(),
+            read_at: Instant::now(),
+            turn_wait: Duration::ZERO,
+            has_failure: false,
+        };
         Self { reader, backlog: Backlog(Arc::new(state.into())), is_empty: true }
     }
 

@@ -18,6 +18,7 @@ use super::limits::ConnectionLimit;
 use super::metrics::GatewayMetrics;
 use super::settings::GatewaySettings;
 use super::tls::Certificate;
+use super::turns::ConnectionTurns;
 
 /// How long a bucket's kind is cached. A bucket can be deleted, and its name reused for another kind.
 const KIND_LIFETIME: Duration = Duration::from_secs(1);
@@ -32,6 +33,7 @@ pub(crate) struct GatewayState {
     pub(crate) needs_token: bool,
     pub(crate) certificate: Mutex<Option<Certificate>>,
     pub(crate) connections: Arc<ConnectionLimit>,
+    pub(crate) turns: ConnectionTurns,
     pub(crate) metrics: GatewayMetrics,
     /// Writes are checked with the time from their connection's [`Backlog`](super::backlog::Backlog).
     pub(crate) stalls: Arc<StallDetector>,
@@ -52,6 +54,7 @@ impl GatewayState {
             stalls: settings.stall_detector.clone().unwrap_or_else(own_detector),
             certificate: Mutex::default(),
             connections: ConnectionLimit::new(settings.connections_max),
+            turns: ConnectionTurns::new(settings.is_embedded && settings.runtimes.is_empty()),
             settings,
             needs_token,
             metrics,
