@@ -374,8 +374,14 @@ impl Scenario {
     /// Returns true if any link has an [MTU](LinkFaults::mtu) at any time.
     #[must_use]
     pub fn limits_mtu(&self) -> bool {
-        let sets_mtu = |step: &ScenarioStep| matches!(&step.action, ScenarioAction::Links { faults, .. } if faults.mtu.is_some());
-        self.links.mtu.is_some() || self.steps.iter().any(sets_mtu)
+        self.links.mtu.is_some() || self.link_changes().any(|faults| faults.mtu.is_some())
+    }
+
+    /// Returns the link faults that the steps set, in order.
+    pub fn link_changes(&self) -> impl Iterator<Item = &LinkFaults> {
+        self.steps.iter().filter_map(|step| {
+            if let ScenarioAction::Links { faults, .. } = &step.action { Some(faults) } else { None }
+        })
     }
 
     /// Returns the steps, ordered by time. Steps with equal times keep their order in the file.

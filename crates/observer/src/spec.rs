@@ -188,10 +188,21 @@ impl ExperimentSpec {
         Ok(configuration)
     }
 
-    /// Serializes the spec as an experiment file.
+    /// Serializes the spec as an experiment file. The file omits the settings that have no effect, such as those of a fault that
+    /// shrinking has removed, because a run would refuse them.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        toml::to_string(self).expect("every setting has a TOML representation")
+        const SERIALIZABLE: &str = "every setting has a TOML representation";
+        let ignored = Vec::from_iter(self.ignored_settings(&[]).filter_map(|it| it.path.split_once('.')));
+        if ignored.is_empty() {
+            // Unlike a `toml::Table`, the spec keeps the order of its settings.
+            return toml::to_string(self).expect(SERIALIZABLE);
+        }
+        let mut file = toml::Table::try_from(self).expect(SERIALIZABLE);
+        for (table, key) in ignored {
+            file[table].as_table_mut().and_then(|settings| settings.remove(key));
+        }
+        file.to_string()
     }
 
     /// Rejects chinwag's own features in the model of another store, whose figures they would falsify.

@@ -43,7 +43,8 @@ pub(super) fn replaces(path: &str, other: &str) -> bool {
         || alternatives(path).any(|alternative| alternative == other)
 }
 
-fn alternatives(path: &str) -> impl Iterator<Item = &str> {
+/// Returns both paths of the pair of [`ALTERNATIVES`] that has `path`, if there is one.
+pub(super) fn alternatives(path: &str) -> impl Iterator<Item = &str> {
     ALTERNATIVES.into_iter().filter(move |pair| pair.contains(&path)).flatten()
 }
 

@@ -96,6 +96,9 @@ pub enum SpecProblem {
     /// A setting has no effect without another one, which is described here.
     #[error("this setting requires {0}")]
     Requires(&'static str),
+    /// The link setting with this name has no effect on the TCP connections of another store.
+    #[error("`{0}` has no effect on the TCP connections between the servers of another store")]
+    NotForTcp(&'static str),
     /// A list has this value twice.
     #[error("{0} is listed twice")]
     Duplicate(String),
@@ -209,7 +212,7 @@ impl SpecProblem {
             Self::Model { .. } => "choose garage, couchdb or cassandra, or a file as in docs/how-to/like.md",
             Self::NotModelled { .. } => "change the experiment, or measure the real store with --store",
             Self::SweptStrictness(_) => "add --strict, so that only the swept mechanism changes",
-            Self::NotForExternalStores => "remove the setting, or run without --store",
+            Self::NotForExternalStores | Self::NotForTcp(_) => "remove the setting, or run without --store",
             Self::TooManyCombinations(_) => "remove some values",
             _ => return None,
         };

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use chinwag_fuzz_net::LinkFaults;
+
 use super::document::{ALTERNATIVES, Document, Override, replaces};
 use super::error::{SpecError, SpecProblem};
 use super::regions::check_regions;
@@ -97,14 +99,14 @@ impl ExperimentFile {
         self.document().is_ok_and(|document| document.is_set("sweep"))
     }
 
-    /// Returns the file's settings with `overrides` applied in order. The `[sweep]` table is ignored.
+    /// Returns the file's settings with `overrides` applied in order. The file's `[sweep]` table is ignored.
     ///
     /// # Errors
     /// [`SpecError`] for the first invalid setting.
     pub fn resolve(&self, overrides: &[Override]) -> Result<ExperimentSpec, SpecError> {
         self.complete(self.document()?, overrides, |document, spec| {
             check_in_process(document, &spec)?;
-            check_effects(document, &spec)?;
+            check_effects(document, &spec, overrides)?;
             Ok(spec)
         })
     }
@@ -131,6 +133,7 @@ impl ExperimentFile {
         self.complete(self.document()?, overrides, |document, spec| {
             let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
                 ("topology.preset", spec.topology.preset.is_some()),
+                ("watch", spec.scenario.watch),
                 (
                     "workload.workload",
                     spec.kind().has_registers() || spec.kind().is_typed() || spec.workload.has_scans(),
@@ -141,8 +144,10 @@ impl ExperimentFile {
                     return Err(document.error(path, SpecProblem::NotForExternalStores));
                 }
             }
+            check_tcp_faults(document, "links", spec.scenario.links())?;
+            spec.scenario.link_changes().try_for_each(|faults| check_tcp_faults(document, "step", faults))?;
             check(document, &spec)?;
-            check_effects(document, &spec)?;
+            check_effects(document, &spec, overrides)?;
             Ok(spec)
         })
     }
@@ -215,15 +220,32 @@ fn read_with_defaults<'a>(
             applied.push(default.path.as_str());
         }
     }
-    for ignored in read(document)?.ignored_settings().filter(|it| applied.contains(&it.path)) {
+    for ignored in read(document)?.ignored_settings(&[]).filter(|it| applied.contains(&it.path)) {
         document.take(ignored.path);
     }
     read(document)
 }
 
-/// Checks that every setting has an effect.
-fn check_effects(document: &Document<'_>, spec: &ExperimentSpec) -> Result<(), SpecError> {
-    spec.ignored_settings().next().map_or(Ok(()), |ignored| Err(document.locate(ignored)))
+/// Checks that every setting of a single experiment has an effect.
+fn check_effects(
+    document: &Document<'_>,
+    spec: &ExperimentSpec,
+    overrides: &[Override],
+) -> Result<(), SpecError> {
+    let given = Vec::from_iter(overrides.iter().map(|it| it.path.as_str()));
+    if let Some(path) = given.iter().find(|path| replaces("sweep", path)) {
+        return Err(document.error(path, SpecProblem::Requires("the command `chinwag experiment sweep`")));
+    }
+    spec.ignored_settings(&given).next().map_or(Ok(()), |ignored| Err(document.locate(ignored)))
+}
+
+/// Checks that a TCP relay can apply the `faults` at `path`.
+fn check_tcp_faults(document: &Document<'_>, path: &str, faults: &LinkFaults) -> Result<(), SpecError> {
+    let unsupported = [("duplicate", faults.duplicate > 0.0), ("mtu", faults.mtu.is_some())];
+    match unsupported.into_iter().find(|&(_, is_used)| is_used) {
+        Some((name, _)) => Err(document.error(path, SpecProblem::NotForTcp(name))),
+        None => Ok(()),
+    }
 }
 
 /// Reads the settings, and validates each of them in isolation.

@@ -98,7 +98,7 @@ impl ExperimentFile {
         for fixed in &overrides {
             document.apply(fixed)?;
         }
-        grid.check_effects()
+        grid.check_effects(&overrides)
             .and_then(|()| grid.check_strictness())
             .map_err(|invalid| document.locate(invalid))?;
         Ok(grid)
@@ -167,11 +167,14 @@ impl SweepGrid {
     }
 
     /// Checks that each setting has an effect in one of the configurations that change it.
-    fn check_effects(&self) -> Result<(), InvalidSetting> {
+    fn check_effects(&self, overrides: &[Override]) -> Result<(), InvalidSetting> {
+        let given = Vec::from_iter(overrides.iter().map(|it| &it.path).chain(&self.axes).map(String::as_str));
         let specs = || self.points.iter().map(|point| &point.spec);
-        let ignored =
-            BTreeMap::from_iter(specs().flat_map(ExperimentSpec::ignored_settings).map(|it| (it.path, it)));
-        let unused = ignored.into_values().find(|it| !specs().any(|spec| spec.has_effective_change(it.path)));
+        let ignored = BTreeMap::from_iter(
+            specs().flat_map(|spec| spec.ignored_settings(&given)).map(|it| (it.path, it)),
+        );
+        let unused =
+            ignored.into_values().find(|it| !specs().any(|spec| spec.has_effective_change(it.path, &given)));
         unused.map_or(Ok(()), Err)
     }
 

@@ -9,9 +9,10 @@ use serde_json::json;
 use toml::Spanned;
 use toml::de::DeValue;
 
-use super::document::{Document, Override};
-use super::error::{SpecError, SpecProblem};
-use super::schema::full_path;
+use super::document::{Document, Override, alternatives};
+use super::error::{InvalidSetting, SpecError, SpecProblem};
+use super::ignored::RESTART;
+use super::schema::{full_path, is_setting};
 use super::{ExperimentSpec, setting_value};
 
 const LIKE: &str = "replication.like";
@@ -30,6 +31,7 @@ pub struct StoreModel {
     pub description: String,
     /// The kinds of steps and the settings for which the model gives no results.
     not_modelled: Vec<String>,
+    pub(super) is_strict: bool,
     pub(super) settings: Vec<Override>,
 }
 
@@ -67,9 +69,9 @@ impl StoreModel {
     fn parse(name: String, text: &str) -> Result<Self, String> {
         let ModelFile { description, not_modelled, replication, workload, simulation } =
             toml::from_str(text).map_err(|error| error.message().to_owned())?;
-        if !replication.contains_key("strict") {
+        let Some(is_strict) = replication.get("strict").and_then(toml::Value::as_bool) else {
             return Err("the table [replication] must state whether quorums are `strict`".to_owned());
-        }
+        };
         if replication.contains_key("like") || workload.contains_key("trace") {
             return Err("a model cannot set `like` or `trace`".to_owned());
         }
@@ -80,7 +82,7 @@ impl StoreModel {
                 Override::new(format!("--like {name}, which sets `{key}`"), &format!("{table}.{key}"), value)
             }));
         }
-        Ok(Self { name, description: description.trim().to_owned(), not_modelled, settings })
+        Ok(Self { name, description: description.trim().to_owned(), not_modelled, is_strict, settings })
     }
 
     /// Rejects the steps and the settings of `spec` that the model does not cover. `unchanged` has only the model's own settings.
@@ -94,22 +96,36 @@ impl StoreModel {
         if !unchanged.replication.strict && !unchanged.replication.has_fallbacks() {
             return Err(invalid("`strict = false` requires hinted handoff without a window".to_owned()));
         }
-        // The other tables may have defaults for workloads and faults that this experiment lacks.
-        if let Some(ignored) = unchanged.ignored_settings().find(|it| it.path.starts_with("replication.")) {
+        // The model may have defaults for workloads and faults that this experiment lacks.
+        let is_contradiction = |it: &InvalidSetting| {
+            it.path.starts_with("replication.") && it.problem != SpecProblem::Requires(RESTART)
+        };
+        if let Some(ignored) = unchanged.ignored_settings(&[]).find(is_contradiction) {
             return Err(invalid(ignored.to_string()));
         }
-        let [settings, defaults] = [spec, unchanged].map(|it| json!(it));
+        let [mut settings, defaults] = [spec, unchanged].map(|it| json!(it));
+        settings["replication"]["strict"] = json!(spec.treatments().iter().any(|it| it.replication.strict));
+        // The experiment omits the model's defaults that have no effect, which is no change.
+        for omitted in self.settings.iter().filter(|it| !document.is_set(&it.path)) {
+            let (table, key) = omitted.path.split_once('.').expect("a model has only settings in tables");
+            settings[table][key] = defaults[table][key].clone();
+        }
+        // A step has link settings under the same paths as the experiment.
+        let steps = settings["step"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let is_changed = |path: &&str| {
+            let mut values = steps.iter().chain([&settings]).filter_map(|it| setting_value(it, path));
+            values.any(|value| Some(value) != setting_value(&defaults, path))
+        };
         for name in &self.not_modelled {
+            // `links` and `disk` each name both a kind of step and a table.
             let step: Result<_, ValueError> = StepKind::deserialize(name.as_str().into_deserializer());
             let path = full_path(name);
-            let (location, what) = match (step, setting_value(&defaults, &path)) {
+            let changed =
+                alternatives(&path).chain([path.as_str()]).filter(|it| is_setting(it)).find(is_changed);
+            let (location, what) = match (step, changed) {
                 (Ok(kind), _) if spec.scenario.uses(kind) => (LIKE, format!("`{name}` steps")),
-                (Err(_), Some(default))
-                    if document.is_set(&path) && setting_value(&settings, &path) != Some(default) =>
-                {
-                    (path.as_str(), format!("the setting `{name}`"))
-                }
-                (Err(_), None) => {
+                (_, Some(changed)) => (changed, format!("the setting `{name}`")),
+                (Err(_), None) if !is_setting(&path) => {
                     return Err(invalid(format!(
                         "`{name}` in `not_modelled` is neither a kind of step nor a setting"
                     )));

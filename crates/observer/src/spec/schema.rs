@@ -103,6 +103,16 @@ pub(super) fn full_path(path: &str) -> String {
     table_of(first).map_or_else(|| path.to_owned(), |table| format!("{table}.{path}"))
 }
 
+/// Returns true if an experiment file can have a setting or a table at the dotted `path`.
+pub(super) fn is_setting(path: &str) -> bool {
+    fn property(schema: &'static Json, key: &str) -> Option<&'static Json> {
+        let referenced = schema["$ref"].as_str().and_then(|it| json_schema().pointer(it.strip_prefix('#')?));
+        let variants = ["allOf", "anyOf"].into_iter().filter_map(|it| schema[it].as_array()).flatten();
+        schema["properties"].get(key).or_else(|| variants.chain(referenced).find_map(|it| property(it, key)))
+    }
+    path.split('.').try_fold(json_schema(), property).is_some()
+}
+
 fn setting(key: &str) -> Option<(&'static str, &'static Json)> {
     let mut tables = SETTING_TABLES.into_iter().zip(&*TABLE_SCHEMAS);
     tables.find_map(|(table, schema)| Some((table, schema.get("properties")?.get(key)?)))

@@ -20,7 +20,7 @@ const CASES: &[(&str, &str, &[&str])] = &[
     ("", "n = 2", &[]),
     ("", "consistency = 'all'", &["kind = 'register'"]),
     ("", "r = 'all'", &["kind = 'register'"]),
-    ("", "write_consistency = 'all'", &["kind = 'register'"]),
+    ("", "write_consistency = 'all'", &["kind = 'register'", "workload = 'c'"]),
     ("CRASH; r = 'all'", "strict = true", &[]),
     ("r = 'quorum'; strict = true", "max_staleness = '500ms'", &["kind = 'register'"]),
     ("", "kind = 'lww'", &["workload = 'counters'"]),
@@ -34,14 +34,15 @@ const CASES: &[(&str, &str, &[&str])] = &[
     ("CRASH; r = 'all'", "hint_window = '1s'", &["hinted_handoff = 'off'", "kind = 'register'"]),
     ("CRASH; anti_entropy = 'off'", "hint_period = '20s'", &["hinted_handoff = 'off'", "kind = 'register'"]),
     ("", "anti_entropy = '100ms'", &["kind = 'register'"]),
-    ("CRASH; duration = '15s'; nodes = 5; anti_entropy = '10s'; rate = 5; workload = 'a'", "catch_up = 'off'", &["anti_entropy = 'off'", "kind = 'register'"]),
+    ("CRASH; duration = '15s'; nodes = 5; anti_entropy = '10s'; rate = 5; workload = 'a'", "catch_up = 'off'",
+        &["", "step = [{ at = '0s', crash = 'node0' }]", "CRASH; anti_entropy = 'off'", "CRASH; kind = 'register'"]),
     ("step = [{ at = '0s', crash = 'node0' }]", "require_convergence = true", &["kind = 'register'"]),
     ("", "workload = 'a'", &[]),
     ("", "reads = 0.1", &["workload = 'probe'"]),
-    ("", "deletes = 0.5", &["workload = 'a'"]),
-    ("workload = 'a'", "inserts = 0.5", &[""]),
-    ("workload = 'a'", "read_modify_writes = 0.5", &[""]),
-    ("workload = 'a'", "scans = 0.5", &[""]),
+    ("", "deletes = 0.5", &["workload = 'a'", "reads = 1"]),
+    ("workload = 'a'", "inserts = 0.5", &["", "workload = 'c'"]),
+    ("workload = 'a'", "read_modify_writes = 0.5", &["", "workload = 'c'"]),
+    ("workload = 'a'", "scans = 0.5", &["", "workload = 'a'; reads = 0"]),
     ("workload = 'e'", "scan_length = 1", &["", "workload = 'a'"]),
     ("", "rate = 30", &["arrivals = 'closed'"]),
     ("", "arrivals = 'fixed'", &[]),
@@ -58,13 +59,13 @@ const CASES: &[(&str, &str, &[&str])] = &[
     ("", "value_bytes = 1000", &["workload = 'counters'"]),
     ("", "ramp = '500ms'", &[]),
     ("", "warm_up = '500ms'", &[]),
-    ("CRASH", "writes_until = 'last_heal'", &[]),
+    ("CRASH", "writes_until = 'last_heal'", &["", "step = [{ at = '0s', crash = 'node0' }]", "CRASH; reads = 1"]),
     ("", "trace = 'TRACE'", &["keys = 'uniform'"]),
     ("trace = 'TRACE'", "trace_speed = 2", &[""]),
     ("", "simulation.client_latency = '1ms'", &[]),
     ("", "simulation.service_time = '1ms'", &[]),
     ("kind = 'register'", "simulation.sync_time = '10ms'", &[""]),
-    ("CRASH", "simulation.startup_time = '200ms'", &[""]),
+    ("CRASH", "simulation.startup_time = '200ms'", &["", "step = [{ at = '0s', crash = 'node0' }]"]),
     ("CRASH", "simulation.reconnect_after_restart = '2s'", &[""]),
     ("PARTITION", "simulation.reconnect_after_heal = '2s'", &[""]),
 ];
@@ -131,6 +132,56 @@ fn setting_without_an_effect_is_refused() {
 }
 
 #[test]
+fn flag_without_an_effect_is_refused_even_with_its_default_value() {
+    for (ignored, effective) in [
+        ("CRASH; anti_entropy = 'off'; catch_up = 'on'", "CRASH; catch_up = 'on'"),
+        ("kind = 'register'; hinted_handoff = 'on'", "hinted_handoff = 'on'"),
+        ("kind = 'lww'; delete_retention = '24h'", "kind = 'lww'; delete_retention = 'off'"),
+        ("like = 'cassandra'; strict = false", "like = 'cassandra'; strict = false; hint_window = 'off'"),
+        ("hinted_handoff = 'off'; strict = false", "hinted_handoff = 'off'; strict = true"),
+        ("links.reorder_by = '5ms'", "links.reorder_by = '5ms'; links.reorder = 0.1"),
+        (
+            "step = [{ at = '0s', links.reorder_by = '1s' }]",
+            "step = [{ at = '0s', links = { reorder = 0.1, reorder_by = '1s' } }]",
+        ),
+        (
+            "links.fifo = false",
+            "links.fifo = false; links.latency = { uniform = { min = '1ms', max = '3ms' } }",
+        ),
+        ("sweep.n = [1, 2]", "n = 2"),
+    ] {
+        let problem = resolve(ignored).unwrap_err().problem;
+        assert!(matches!(problem, SpecProblem::Requires(_)), "{ignored}: {problem}");
+        resolve(effective).unwrap();
+    }
+}
+
+#[test]
+fn another_store_refuses_the_settings_that_its_proxies_cannot_apply() {
+    let resolve = |text: &str| ExperimentFile::parse("x.toml", text).unwrap().resolve_for_external_store(&[]);
+    for text in [
+        "links.duplicate = 0.1",
+        "links.mtu = 1200",
+        "step = [{ at = '0s', links.mtu = 1200 }]",
+        "watch = true",
+    ] {
+        assert!(resolve(text).is_err(), "{text}");
+    }
+    resolve("links = { duplicate = 0, drop = 0.1, reorder = 0.1 }").unwrap();
+}
+
+#[test]
+fn saved_experiment_omits_the_settings_of_faults_that_were_removed() {
+    let mut spec = resolve("CRASH; writes_until = 'last_heal'; catch_up = 'off'").unwrap();
+    let without_faults = resolve("").unwrap();
+    spec.scenario = without_faults.scenario.clone();
+    assert_eq!(
+        ExperimentFile::parse("x.toml", spec.to_toml()).unwrap().resolve(&[]).unwrap(),
+        without_faults
+    );
+}
+
+#[test]
 fn sweep_refuses_a_setting_that_no_configuration_uses_and_a_hidden_change_of_strictness() {
     let problem = |text: &str| {
         ExperimentFile::parse("x.toml", text).unwrap().grid(&[]).err().map(|error| error.problem)
@@ -153,8 +204,14 @@ fn sweep_refuses_a_setting_that_no_configuration_uses_and_a_hidden_change_of_str
         );
     }
     assert_eq!(problem(&format!("replication.hint_window = '1s'\n{hints}")), None);
-    let unused = problem("replication.kind = 'lww'\nsweep.delete_retention = ['24h', '1h']");
-    assert!(matches!(unused, Some(SpecProblem::Requires(_))), "{unused:?}");
+    for text in [
+        "replication.kind = 'lww'\nsweep.delete_retention = ['24h', '1h']",
+        "sweep.catch_up = ['on', 'off']",
+        "sweep.links.reorder_by = ['1ms', '9ms']",
+        "replication.hinted_handoff = 'off'\nsweep.strict = [false, true]",
+    ] {
+        assert!(matches!(problem(text), Some(SpecProblem::Requires(_))), "{text}");
+    }
 }
 
 #[test]
@@ -209,6 +266,23 @@ fn model_file_equals_its_flags_and_mistakes_in_it_are_errors() {
     ] {
         let error = like(text, settings).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
+    }
+    for (name, settings) in [
+        ("r", "consistency = 'one'"),
+        ("consistency", "r = 1"),
+        ("consistency", "consistency = 'all'"),
+        ("strict", "consistency = 'strict_one'"),
+        ("links.mtu", "links.mtu = 1200"),
+        ("links.drop", "step = [{ at = '0s', links.drop = 0.3 }]"),
+        ("simulation", "simulation.service_time = '1ms'"),
+        ("links", "links = { drop = 0.3 }"),
+        ("disk", "disk = {}"),
+    ] {
+        let model =
+            format!("not_modelled = ['{name}']\nreplication.strict = false\nsimulation.startup_time = '1s'");
+        like(&model, "links = {}").unwrap();
+        let error = like(&model, settings).unwrap_err().to_string();
+        assert!(error.contains(&format!("does not cover the setting `{name}`")), "{error}");
     }
     assert!(resolve("like = 'riak'").unwrap_err().hint().unwrap().contains("garage, couchdb or cassandra"));
 }

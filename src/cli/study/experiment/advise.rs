@@ -205,10 +205,9 @@ impl AdviseCommand {
             Some(path) => file::load(path)?,
             None => ExperimentFile::parse("data-center", DEFAULT_EXPERIMENT)?,
         };
-        let mut overrides = self.settings.overrides();
-        overrides.extend(self.trials.overrides());
+        let overrides = self.settings.overrides();
         let spec = file.resolve(&overrides)?;
-        let sampling = file.sampling_plan(&overrides)?;
+        let sampling = file.sampling_plan(&Vec::from_iter(self.trials.overrides()))?;
         let query = AdviceQuery {
             target_freshness: self.fresh,
             read_delay: self.within,
