@@ -95,19 +95,47 @@ impl TcpRelay {
         Self::listen(table, from, RelayRouting::Socks(nodes.into_iter().map(to_entry).collect()))
     }
 
+    /// Opens a port that all callers of the node `to` share, and passes each connection to `serve`, which must apply the faults
+    /// of the caller's link. The port refuses connections from the node's crash until the node listens on `target` again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no port can be bound.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime.
+    pub fn shared<S: Future<Output = ()> + Send + 'static>(
+        table: &FaultTable,
+        to: &str,
+        target: SocketAddr,
+        serve: impl Fn(TcpStream) -> S + Send + 'static,
+    ) -> io::Result<Self> {
+        let target = RelayTarget { node: table.attach_relayed(to), target };
+        Ok(Self::spawn(RelayListener::bind(table, None, Some(target))?, serve))
+    }
+
     fn listen(table: &FaultTable, from: &str, routing: RelayRouting) -> io::Result<Self> {
         let from = table.attach_relayed(from);
         let target = match routing {
             RelayRouting::Fixed(target) => Some(target),
             RelayRouting::Socks(_) => None,
         };
-        let listener = RelayListener::bind(table, from, target)?;
-        let address = listener.address();
+        let listener = RelayListener::bind(table, Some(from), target)?;
         let table = table.clone();
         let routing = Arc::new(routing);
         let serve = move |downstream| relay(downstream, routing.clone(), table.clone(), from);
-        let accept_task = tokio::spawn(accept_loop(listener, serve));
-        Ok(Self { address, accept_task: accept_task.abort_handle() })
+        Ok(Self::spawn(listener, serve))
+    }
+
+    fn spawn<S: Future<Output = ()> + Send + 'static>(
+        listener: RelayListener,
+        serve: impl Fn(TcpStream) -> S + Send + 'static,
+    ) -> Self {
+        Self {
+            address: listener.address(),
+            accept_task: tokio::spawn(accept_loop(listener, serve)).abort_handle(),
+        }
     }
 
     /// Returns the address on which the relay listens.

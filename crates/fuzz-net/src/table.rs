@@ -304,11 +304,12 @@ impl FaultTable {
         self.attach(node).0
     }
 
-    /// Returns the response of the machine of `to` to an attempt of `from` to open a TCP connection.
-    pub(crate) fn reachability(&self, from: NodeIndex, to: NodeIndex) -> Reachability {
+    /// Returns the response of the machine of `to` to an attempt of `from` to open a TCP connection. An unknown caller
+    /// is not blocked.
+    pub(crate) fn reachability(&self, from: Option<NodeIndex>, to: NodeIndex) -> Reachability {
         let TableState { plan, nodes, .. } = &*self.0.state.lock();
-        let [from, to] = [from, to].map(|node| &*nodes[node.0].name);
-        if plan.is_blocked(from, to) || plan.is_blocked(to, from) {
+        let (from, to) = (from.map(|node| &*nodes[node.0].name), &*nodes[to.0].name);
+        if from.is_some_and(|from| plan.is_blocked(from, to) || plan.is_blocked(to, from)) {
             Reachability::Silent
         } else if plan.is_unplugged(to) {
             Reachability::Refusing

@@ -18,7 +18,7 @@ use serde_json::{Map, Value as Json};
 
 use super::adapter::{Adapter, OpenedStore};
 use super::plan::StorePlan;
-use super::servers::ServerProcesses;
+use super::servers::{ServerProcesses, shared_port};
 use super::url::StoreUrl;
 use crate::error::ExternalStoreError;
 
@@ -106,7 +106,6 @@ impl AdapterProgram {
             return Ok((NodeAddress::all_of(&plan.names), servers));
         }
         let local_nodes = reserve_nodes(&mut servers, plan)
-            .await
             .map_err(|source| ExternalStoreError::Setup { member: "the local cluster".to_owned(), source })?;
         let request = AdapterRequest::Configure {
             nodes: &local_nodes,
@@ -182,7 +181,7 @@ async fn hello(connection: &AdapterConnection) -> Result<AdapterCapabilities, Ex
 }
 
 /// Creates a directory and ports for each node, and a relay from each node to each other node.
-async fn reserve_nodes(servers: &mut ServerProcesses, plan: &StorePlan) -> io::Result<Vec<LocalNode>> {
+fn reserve_nodes(servers: &mut ServerProcesses, plan: &StorePlan) -> io::Result<Vec<LocalNode>> {
     fs::create_dir_all(&plan.context.directory)?;
     let parent = plan.context.directory.canonicalize()?;
     let mut peers: BTreeMap<&String, BTreeMap<String, u16>> = BTreeMap::new();
@@ -203,7 +202,9 @@ async fn reserve_nodes(servers: &mut ServerProcesses, plan: &StorePlan) -> io::R
             port: address.port(),
             client_port: servers.reserve_port()?.port(),
             peers: BTreeMap::new(),
-            advertised_port: servers.add_shared_port(address, relays).await?.port(),
+            advertised_port: servers
+                .add_relay(shared_port::listen(&plan.table, name, address, relays)?)
+                .port(),
         });
     }
     for node in &mut nodes {

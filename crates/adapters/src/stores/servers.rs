@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::error::ExternalStoreError;
 
 mod listener;
-mod shared_port;
+pub(super) mod shared_port;
 
 pub(super) use listener::LocalListener;
 
@@ -39,7 +39,6 @@ const WRAPPER_SCRIPT: &str = include_str!("servers/supervise.sh");
 pub(super) struct ServerProcesses {
     servers: BTreeMap<String, Server>,
     relays: Vec<TcpRelay>,
-    shared_ports: Vec<LocalListener>,
     /// Bound but never listening: the operating system does not assign these ports to other sockets, but a
     /// server can still listen on them.
     reserved_ports: Vec<TcpSocket>,
@@ -63,16 +62,6 @@ impl ServerProcesses {
     /// Keeps `relay` open for as long as the servers exist, and returns its address.
     pub(super) fn add_relay(&mut self, relay: TcpRelay) -> SocketAddr {
         self.relays.push_mut(relay).address()
-    }
-
-    /// Opens one port through which all nodes reach `target`, and returns its address. `relays` maps the
-    /// directory of each calling node to that node's relay.
-    pub(super) async fn add_shared_port(
-        &mut self,
-        target: SocketAddr,
-        relays: BTreeMap<PathBuf, SocketAddr>,
-    ) -> io::Result<SocketAddr> {
-        Ok(self.shared_ports.push_mut(shared_port::listen(target, relays).await?).address)
     }
 
     /// Reserves a port on 127.0.0.1, which stays reserved while its server is down.

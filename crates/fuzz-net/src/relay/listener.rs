@@ -24,7 +24,8 @@ pub(super) struct RelayListener {
     port: Option<Port>,
     table: FaultTable,
     changes: watch::Receiver<()>,
-    from: NodeIndex,
+    /// `None` for a port that all nodes share.
+    from: Option<NodeIndex>,
     /// `None` for a proxy, which always accepts connections.
     target: Option<RelayTarget>,
     /// True if the target has crashed, and has not been seen listening since.
@@ -47,7 +48,11 @@ enum Port {
 
 impl RelayListener {
     /// Listens on an ephemeral port of 127.0.0.1.
-    pub(super) fn bind(table: &FaultTable, from: NodeIndex, target: Option<RelayTarget>) -> io::Result<Self> {
+    pub(super) fn bind(
+        table: &FaultTable,
+        from: Option<NodeIndex>,
+        target: Option<RelayTarget>,
+    ) -> io::Result<Self> {
         let listener = bind((Ipv4Addr::LOCALHOST, 0).into())?.listen(BACKLOG)?;
         Ok(Self {
             address: listener.local_addr()?,
