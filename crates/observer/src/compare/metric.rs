@@ -22,7 +22,9 @@ pub struct MetricDifference {
     pub baseline: Option<f64>,
     /// The run's value; `None` if it has too few operations.
     pub value: Option<f64>,
-    /// `value - baseline` for a rate, and otherwise the mean difference between single seeds. `None` if a seed
+    /// The means of the seeds' values of the baseline and of the run. `None` for a rate, and without a `difference`.
+    pub seed_means: Option<[f64; 2]>,
+    /// `value - baseline` for a rate, and otherwise the difference of `seed_means`. `None` if a seed
     /// has too few requests, or if a time is only a lower bound.
     pub difference: Option<f64>,
     /// The lower confidence bound of the difference; `None` if the data gives no bound.
@@ -76,7 +78,20 @@ impl MetricDifference {
         };
         let difference =
             if is_baseline_exact && is_value_exact { paired.map(|it| it.difference) } else { None };
-        Self { run: run.label.clone(), measure, phase, baseline, value, difference, low, high, verdict }
+        let means = || Some([average(&values(&before)?)?, average(&values(&after)?)?]);
+        let seed_means = means().filter(|_| !measure.is_rate() && difference.is_some());
+        Self {
+            run: run.label.clone(),
+            measure,
+            phase,
+            baseline,
+            value,
+            seed_means,
+            difference,
+            low,
+            high,
+            verdict,
+        }
     }
 }
 
@@ -93,6 +108,11 @@ fn pair_by_seed(
     })
 }
 
+/// Returns the value of each seed, or `None` if a seed has none.
+fn values(seeds: &[Figure]) -> Option<Vec<f64>> {
+    seeds.iter().map(|figure| figure.value).collect()
+}
+
 /// Computes `other` minus `baseline`, with an interval that misses with the probability `alpha`.
 fn paired_difference(
     measure: Measure,
@@ -104,7 +124,6 @@ fn paired_difference(
         let [baseline, other] = [baseline, other].map(|seeds| Vec::from_iter(seeds.iter().map(Figure::rate)));
         return PairedDifference::of_rates(&baseline, &other, alpha);
     }
-    let values = |seeds: &[Figure]| seeds.iter().map(|figure| figure.value).collect::<Option<Vec<_>>>();
     let baseline = values(baseline)?;
     let found = PairedDifference::of_means(&baseline, &values(other)?, alpha)?;
     let precision = average(&baseline)? * TIME_PRECISION;

@@ -56,6 +56,15 @@ fn only_the_metric_that_changed_is_significant() {
 }
 
 #[test]
+fn row_shows_the_values_whose_difference_it_tests() {
+    // The seeds add 0, 0.618, 0.472, 0.562 and 0.889 ms. Over all requests, the p99 is that of the slowest seed.
+    let runs = vec![run(0..5, 3, |_| 0), run(0..1, 1, |_| 0)];
+    let text = Comparison::new(runs, &[Measure::ReadP99Ms]).to_string();
+    let row = text.lines().nth(2).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(row.starts_with("read latency, p99 3.51 ms 1.00 ms -2.51 ms"), "{text}");
+}
+
+#[test]
 fn too_few_seeds_give_no_verdict() {
     for seeds in [0..1, 0..4] {
         assert_eq!(verdicts([run(0..5, 1, |_| 0), run(seeds, 9, |_| 100)]), [TooFewSeeds; 6]);

@@ -6,7 +6,7 @@ use chinwag_history::text::{decimal, milliseconds, percent_digits};
 use comfy_table::{CellAlignment, Table, presets};
 
 use super::{ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, MetricDifference, display_setting};
-use crate::measures::{ResultTable, Unit};
+use crate::measures::{Figure, ResultTable, Unit};
 
 /// The maximum number of differing settings that the terminal lists for one group.
 const MAX_SETTINGS_SHOWN: usize = 20;
@@ -37,8 +37,13 @@ impl MetricDifference {
         phase.unwrap_or_else(|| self.measure.label().to_owned())
     }
 
-    fn cell(&self, run: &ComparedRun) -> String {
-        self.measure.format(run.summary.results.all_seeds.get(self.measure, self.phase).unwrap_or_default())
+    /// Formats the two values between which the difference lies. `runs` are the baseline and the run.
+    fn values(&self, runs: [&ComparedRun; 2]) -> [String; 2] {
+        let pooled =
+            runs.map(|run| run.summary.results.all_seeds.get(self.measure, self.phase).unwrap_or_default());
+        let means =
+            self.seed_means.map(|means| means.map(|mean| Figure { value: Some(mean), ..Figure::default() }));
+        means.unwrap_or(pooled).map(|figure| self.measure.format(figure))
     }
 
     /// Formats the difference, its confidence interval and the verdict.
@@ -107,7 +112,7 @@ impl Comparison {
         let method = format!(
             "A difference is significant if its interval excludes zero; \"no\" does not mean that the values are\n\
              equal. The intervals come from the variation between seeds, and are corrected for {} comparisons.\n\
-             Each value covers the requests of all seeds. The difference of a time is averaged seed by seed;\n\
+             A rate covers the requests of all seeds. Any other value with a difference is the mean over the seeds;\n\
              pp means percentage points.",
             self.comparisons
         );
@@ -130,8 +135,8 @@ impl fmt::Display for Comparison {
                 writeln!(f, "{treatment}{finding}")?;
                 let header = ["", "baseline", "run", "difference", "95 % interval", "significant"];
                 let rows = differences.iter().map(|difference| {
-                    let values = [difference.name(run), difference.cell(baseline), difference.cell(run)];
-                    [values, difference.cells()].concat()
+                    [&[difference.name(run)][..], &difference.values([baseline, run]), &difference.cells()]
+                        .concat()
                 });
                 writeln!(f, "{}\n", table(header.into(), rows))?;
             }
