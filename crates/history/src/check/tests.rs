@@ -54,6 +54,12 @@ fn each_fixture_has_exactly_its_named_anomaly() {
 }
 
 #[test]
+fn writes_that_the_last_reads_miss_are_not_labeled_as_the_lost_writes_of_an_experiment() {
+    let text = render(&check_file("lost-update", &CheckSettings::new(DataModel::Siblings)));
+    assert!(text.contains("missing from last reads") && !text.contains("writes lost"), "{text}");
+}
+
+#[test]
 fn register_that_reverts_is_not_linearizable() {
     let report = check_file("linearizability", &CheckSettings::new(DataModel::Register));
     assert_eq!(

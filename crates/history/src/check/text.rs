@@ -196,7 +196,8 @@ fn render_history_metrics(out: &mut String, report: &CheckReport) {
     if let (Some(lost), None) = (&report.lost, &report.elements) {
         let text =
             if lost.n == 0 { "no data".to_owned() } else { format!("{lost} ({} of {})", lost.count, lost.n) };
-        write_line(out, "writes lost", &text);
+        write_line(out, "missing from last reads", &text);
+        write_line(out, "", "only keys that end with two equal reads; later puts hide losses");
     }
     if let Some(OverwrittenWrites { share, causes }) = &report.overwritten {
         write_line(
