@@ -230,10 +230,10 @@ fn gateway_protocols_are_independent_and_have_no_import_cycles() {
 const EXPERIMENT_LAYERS: &[&[&str]] = &[
     &["error", "live_stats", "placement", "regions", "time"],
     &["divergence", "events", "tracing"],
-    &["losses", "recorder", "traffic"],
+    &["recorder", "traffic"],
     &["store_client"],
     &["convergence", "results", "routing", "typed"],
-    &["agreement", "cluster"],
+    &["agreement", "cluster", "losses"],
     &["divergence_cause", "registers", "session", "system", "watches"],
     &["session_pool"],
     &["driver"],

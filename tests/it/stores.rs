@@ -50,6 +50,18 @@ async fn delayed_etcd_members_serve_stale_reads() {
     assert_delays_make_reads_at_one_stale("etcd").await;
 }
 
+#[cfg(feature = "long")]
+#[tokio::test]
+async fn range_of_lost_writes_includes_every_key_that_an_empty_redis_primary_erases() {
+    let directory = TempDir::new().unwrap();
+    let steps = "[[step]]\nat = '2s'\ncrash = { node = 'node0', lose_disk = true }\n[[step]]\nat = '3s'\nrestart = 'node0'";
+    let flags = "--consistency one --workload a --keys sequential --reads 0 --json";
+    let summary = CommandOutput::run(&mut observe(directory.path(), "redis", steps, flags), &[]).await.json();
+    let figures = &summary["results"]["all_seeds"]["whole_run"];
+    let [count, uncertain] = ["count", "uncertain"].map(|field| figures["lost"][field].as_u64().unwrap());
+    assert!(count + uncertain >= 20, "{figures}");
+}
+
 /// Reads up to 50 ms after each write, first with 60 ms of latency between the nodes and then with none.
 async fn assert_delays_make_reads_at_one_stale(store: &str) {
     let mut rates = Vec::new();

@@ -49,7 +49,7 @@ use coordinators::{CoordinatorAccumulators, NodePairAccumulator};
 pub use coordinators::{CoordinatorMetrics, NodePairStaleness};
 pub use latency::{LatencyDistribution, LatencyQuantile, OperationLatencies};
 use latency::{response_time_ns, service_time_ns};
-pub use losses::{DiskLoss, LossCause, LossEvidence, LostWrite, lost_writes};
+pub use losses::{DiskLoss, LossCause, LossEvidence, LostWrite, UnobservedFault, lost_writes};
 pub(crate) use order::CounterBounds;
 pub use order::{VisibilityEvidence, WriteOrder};
 pub use outcomes::{ReadOutcome, RequestOutcome, read_outcomes, request_outcomes};

@@ -24,8 +24,8 @@ const LATENESS_MAX_NS: u64 = 60_000_000_000;
 /// Accumulates the operations that were sent late or not at all.
 #[derive(Debug, Default)]
 pub struct PacingStats {
-    /// The number of operations that were scheduled but not sent.
-    pub unsent: u64,
+    /// The scheduled time of each operation that was not sent, measured from the start of the workload.
+    pub unsent: Vec<Duration>,
     /// The number of probes that waited more than [`LATE_SEND_THRESHOLD`] for the previous probe of their key.
     pub late: u64,
     /// The number of operations delayed by more than [`LATE_SEND_THRESHOLD`] although their session was idle.

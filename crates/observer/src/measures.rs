@@ -176,8 +176,7 @@ impl Measure {
 
     /// Returns false if the measure describes only a whole run.
     const fn has_phases(self) -> bool {
-        !matches!(self, Self::Unsent | Self::Utilization)
-            && !matches!(self.statistic(), Statistic::PerRequest | Statistic::Visibility)
+        !matches!(self, Self::FreshAfterMs | Self::Utilization)
     }
 
     const fn statistic(self) -> Statistic {

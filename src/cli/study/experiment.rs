@@ -183,7 +183,7 @@ fn exit_for_summary(summary: &RunSummary) -> Exit {
 /// Formats all statistics of one treatment: the metrics table, repair counts and a simulation's trace hash.
 pub(crate) fn describe_details(results: &ExperimentResults, summary: &RunSummary) -> String {
     let mut text = format!("\n== {}\n{}", summary.treatment, table(summary));
-    let unsent = format!("Operations never sent: {}\n", results.unsent);
+    let unsent = format!("Operations never sent: {}\n", results.unsent.len());
     // For another store only the responses are known, not the nodes' activity.
     if let Some(repairs) = summary.repairs {
         text.push_str(&format!("\n{}\n{unsent}", describe_repairs(repairs)));

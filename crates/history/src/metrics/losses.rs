@@ -56,6 +56,17 @@ pub struct DiskLoss {
     pub last_copies: Option<BTreeSet<(String, RecordedDot)>>,
 }
 
+/// An event at which a store whose nodes are not inspected may discard writes. A node may forget writes in a crash. A node that
+/// returns may roll back its own writes, or replace the data of its peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnobservedFault {
+    /// The time of the event, in nanoseconds since the start of the run.
+    pub at_ns: u64,
+    /// The time by which the event has had all its effects. If that time is unknown, no read proves that an earlier write has
+    /// survived, and the later writes count as unaffected.
+    pub until_ns: Option<u64>,
+}
+
 /// The facts about a run that its history does not have.
 #[derive(Debug, Clone, Copy)]
 pub struct LossEvidence<'a> {
@@ -65,12 +76,25 @@ pub struct LossEvidence<'a> {
     pub is_complete: bool,
     /// For counters and sets, one read of each key from all its replicas at the end.
     pub final_reads: &'a [Operation],
-    /// The disk losses, in time order.
+    /// The disk losses of nodes that are inspected.
     pub disk_losses: &'a [DiskLoss],
+    /// The faults of nodes that are not inspected.
+    pub unobserved_faults: &'a [UnobservedFault],
 }
 
 /// The possible fates of a write: `None` if the write was not lost, and otherwise the cause.
 type Fates = BTreeSet<Option<LossCause>>;
+
+/// The replacement of a write by other writes. A replacement counts from the time at which its client sent it.
+#[derive(Debug, Default)]
+struct Replacement {
+    /// The fate that each possible replacement means for the write.
+    fates: Fates,
+    /// The earliest send time of a replacement that has certainly taken effect.
+    certain_ns: Option<u64>,
+    /// The earliest send time of a replacement that may have taken effect.
+    possible_ns: Option<u64>,
+}
 
 /// Returns the lost writes among those that were sent during the measurement. Without `evidence`, the result has only the
 /// writes that other writes have replaced.
@@ -135,9 +159,11 @@ struct KeyLosses<'a> {
     is_mergeable: bool,
     /// `None` unless a put overwrites the key's value.
     overwrites: Option<Overwrites<'a>>,
-    /// The writes that are part of the final state, and the siblings that other writes have superseded.
+    /// For a key with siblings, the earliest send time of a write that has certainly superseded each write, and of one that may have.
+    superseded_ns: [BTreeMap<WriteIndex, u64>; 2],
+    /// The writes that are part of the final state.
     kept: WriteSet,
-    /// The further writes that are kept if some write with an unknown outcome has taken effect.
+    /// The further writes that may be part of the final value of a counter or a set.
     possibly_kept: WriteSet,
     /// The latest send time of a read that returned each write.
     last_read_ns: Vec<Option<u64>>,
@@ -160,8 +186,7 @@ impl<'a> KeyLosses<'a> {
         }
         let stored = || evidence.map(|it| stored_writes(key, order, it.state)).unwrap_or_default();
         let [kept, possibly_kept] = match (model, final_read) {
-            (DataModel::Register, _) => [stored(), WriteSet::default()],
-            (DataModel::Siblings, _) => superseded_writes(order, &stored()),
+            (DataModel::Register | DataModel::Siblings, _) => [stored(), WriteSet::default()],
             (_, Some(read)) => {
                 let uncertain = order.uncertain_for(read).collect();
                 [order.visible_to(read).without(&uncertain), uncertain]
@@ -178,6 +203,11 @@ impl<'a> KeyLosses<'a> {
             evidence,
             is_mergeable: model.is_mergeable(),
             overwrites,
+            superseded_ns: if model == DataModel::Siblings {
+                superseded_ns(order, &kept)
+            } else {
+                Default::default()
+            },
             kept,
             possibly_kept,
             last_read_ns,
@@ -185,28 +215,59 @@ impl<'a> KeyLosses<'a> {
     }
 
     fn fates(&self, index: WriteIndex) -> Fates {
-        if self.overwrites.as_ref().is_some_and(|overwrites| overwrites.was_seen(index)) {
-            return Fates::new();
-        }
-        let last_read_ns = self.last_read_ns[index as usize];
-        let (mut fates, replaced_by_ns) =
-            self.overwrites.as_ref().map(|it| it.fates(index, last_read_ns)).unwrap_or_default();
+        let Replacement { mut fates, certain_ns, possible_ns } = self.replacement(index);
         // A replica that has not converged may still store a write that has been replaced.
-        if replaced_by_ns.is_none() && self.kept.contains(index) {
-            return Fates::new();
+        if certain_ns.is_none() && self.kept.contains(index) {
+            if !self.is_undone_delete(index) {
+                return Fates::new();
+            }
+            fates = [None].into();
         }
-        match self.was_destroyed(index, replaced_by_ns.unwrap_or(u64::MAX)) {
-            Some(true) => return [Some(LossCause::Disk)].into(),
-            Some(false) => {}
-            None => fates.extend([Some(LossCause::Disk)]),
+        let [earliest_end_ns, latest_end_ns] = [possible_ns, certain_ns].map(|it| it.unwrap_or(u64::MAX));
+        if self.was_destroyed(index, earliest_end_ns) == Some(true) {
+            return [Some(LossCause::Disk)].into();
         }
-        if replaced_by_ns.is_none() {
+        fates.extend(
+            (self.was_destroyed(index, latest_end_ns) != Some(false)).then_some(Some(LossCause::Disk)),
+        );
+        fates.extend(self.may_be_discarded(index, latest_end_ns).then_some(Some(LossCause::Unknown)));
+        if certain_ns.is_none() {
             fates.extend(self.possibly_kept.contains(index).then_some(None));
             // The final state lacks the write, for a reason that the history does not show.
             fates.extend((fates.is_empty() && self.evidence.is_some()).then_some(Some(LossCause::Unknown)));
             fates.extend(self.evidence.is_none_or(|it| !it.is_complete).then_some(None));
         }
         fates
+    }
+
+    fn replacement(&self, index: WriteIndex) -> Replacement {
+        if let Some(overwrites) = &self.overwrites {
+            return overwrites.replacement(index, self.last_read_ns[index as usize]);
+        }
+        let [certain_ns, possible_ns] = self.superseded_ns.each_ref().map(|times| times.get(&index).copied());
+        Replacement { fates: possible_ns.map(|_| None).into_iter().collect(), certain_ns, possible_ns }
+    }
+
+    /// Returns true for a delete after which a read has returned a version that the delete had removed. The final state does
+    /// not show whether such a delete has survived, because a later write may have replaced that version.
+    fn is_undone_delete(&self, index: WriteIndex) -> bool {
+        let write = self.order.write(index);
+        let was_read_later =
+            |other: WriteIndex| other != index && self.last_read_ns[other as usize] > write.done;
+        write.kind == OperationKind::Delete
+            && !self.is_mergeable
+            && self.evidence.is_some_and(|it| !it.disk_losses.is_empty())
+            && self.order.visible_to_write(index).iter().any(was_read_later)
+    }
+
+    /// Returns true if an unobserved fault before `end_ns` may have discarded a write.
+    fn may_be_discarded(&self, index: WriteIndex, end_ns: u64) -> bool {
+        let faults = self.evidence.map(|it| it.unobserved_faults).unwrap_or_default();
+        faults.iter().any(|&UnobservedFault { at_ns, until_ns }| {
+            at_ns < end_ns
+                && self.order.write(index).sent <= until_ns.unwrap_or(at_ns)
+                && self.last_read_ns[index as usize] <= Some(until_ns.unwrap_or(u64::MAX))
+        })
     }
 
     /// Returns whether a disk loss before `end_ns` has destroyed the last copy of a write, or `None` if that is unknown.
@@ -242,15 +303,23 @@ fn stored_writes(key: &str, order: &WriteOrder<'_>, state: &FinalState) -> Write
     deletes.map(|(index, _)| index).chain(stored.iter().copied()).collect()
 }
 
-/// Returns the kept and the possibly kept writes of a key with siblings.
-fn superseded_writes(order: &WriteOrder<'_>, stored: &WriteSet) -> [WriteSet; 2] {
-    let mut ranges = [stored.ranges().to_vec(), Vec::new()];
-    for (index, _) in order.writes() {
-        let has_taken_effect = order.completed_by_ns(index) < u64::MAX || stored.contains(index);
-        let superseded = order.visible_to_write(index).without(&WriteSet::from_iter([index]));
-        ranges[usize::from(!has_taken_effect)].extend(superseded.ranges());
-    }
-    ranges.map(WriteSet::union)
+/// Returns the earliest send time of a write that has certainly superseded each sibling, and of one that may have.
+fn superseded_ns(order: &WriteOrder<'_>, stored: &WriteSet) -> [BTreeMap<WriteIndex, u64>; 2] {
+    let mut writes = Vec::from_iter(order.writes());
+    writes.sort_by_key(|(_, write)| write.sent);
+    [true, false].map(|must_be_certain| {
+        let mut remaining = BTreeSet::from_iter(writes.iter().map(|&(index, _)| index));
+        let mut times = BTreeMap::new();
+        for &(index, write) in &writes {
+            if must_be_certain && order.completed_by_ns(index) == u64::MAX && !stored.contains(index) {
+                continue;
+            }
+            for &(start, end) in order.visible_to_write(index).ranges() {
+                times.extend(remaining.extract_if(start..end, |&it| it != index).map(|it| (it, write.sent)));
+            }
+        }
+        times
+    })
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ struct InspectorState {
     /// The keys to inspect, by partition.
     partitions: BTreeMap<u16, WatchedPartition>,
     nodes: BTreeMap<String, ReplicaHandle>,
-    /// Every configuration that was seen on any node, by epoch.
+    /// Every configuration of the current cluster that was seen on any node, by epoch.
     configurations: BTreeMap<Epoch, Arc<ClusterConfiguration>>,
     /// The configuration of each node at the last inspection.
     inspected: BTreeMap<String, Arc<ClusterConfiguration>>,
@@ -132,6 +132,17 @@ impl InspectorState {
     fn place(&mut self, configuration: &ClusterConfiguration) {
         for (&partition, watched) in &mut self.partitions {
             watched.owners = primaries(configuration, partition);
+        }
+    }
+
+    /// Forgets the configuration of a node that has lost its disk. If no other node has a decided configuration, the nodes
+    /// bootstrap a new cluster, whose epochs begin at 1 again. Until then, the keys keep their placement.
+    fn forget_configuration(&mut self, name: &str) {
+        self.refresh_placements();
+        self.inspected.remove(name);
+        if self.inspected.values().all(|configuration| configuration.id().epoch() == 0) {
+            self.configurations =
+                self.configurations.pop_last().map(|(_, newest)| (0, newest)).into_iter().collect();
         }
     }
 
@@ -335,6 +346,7 @@ impl ReplicaInspector {
     pub(super) fn record_disk_loss(&self, name: &str) {
         let mut state = self.0.lock();
         state.nodes.insert(name.to_owned(), ReplicaHandle::Down(BTreeMap::new()));
+        state.forget_configuration(name);
         let running = state.running();
         let Some(losses) = &mut state.disk_losses else { return };
         let lost = losses.stored_by_crashed.remove(name).flatten();

@@ -235,12 +235,14 @@ impl WorkloadDriver {
             }
             let driver = self.clone();
             if running.len() >= IN_FLIGHT_MAX {
-                self.count_operation(None);
+                self.count_operation(due, None);
             } else if let Some(read) = planned.then_read {
-                running
-                    .spawn(async move { driver.count_operation(driver.probe(id, planned, read, due).await) });
+                running.spawn(async move {
+                    driver.count_operation(due, driver.probe(id, planned, read, due).await)
+                });
             } else {
-                running.spawn(async move { driver.count_operation(driver.send(id, planned, due).await) });
+                running
+                    .spawn(async move { driver.count_operation(due, driver.send(id, planned, due).await) });
             }
         }
         running.join_all().await;
@@ -269,7 +271,7 @@ impl WorkloadDriver {
             let started = Instant::now();
             let session =
                 self.sessions.lock().take(planned.session).expect("the client's only session is idle");
-            self.count_operation(self.execute(session, id, planned, started).await);
+            self.count_operation(started, self.execute(session, id, planned, started).await);
             // A request that fails inside the client takes no simulated time, so the loop would never end.
             let pause = if started.elapsed().is_zero() { think.max(Duration::from_millis(1)) } else { think };
             due = Instant::now() + pause;
@@ -283,12 +285,12 @@ impl WorkloadDriver {
         consume_budget().await;
     }
 
-    /// Counts an operation as finished, or as unsent if `sent` is `None`.
-    fn count_operation(&self, sent: Option<()>) {
+    /// Counts an operation that was scheduled for `due` as finished, or as unsent if `sent` is `None`.
+    fn count_operation(&self, due: Instant, sent: Option<()>) {
         if sent.is_some() {
             self.config.finished.fetch_add(1, Ordering::Relaxed);
         } else {
-            self.pacing.lock().unsent += 1;
+            self.pacing.lock().unsent.push(due - self.config.start);
         }
     }
 

@@ -3,24 +3,26 @@
 use std::time::Duration;
 
 use chinwag_fuzz_net::{DiskFault, Scenario, ScenarioAction, ScenarioStep};
-use chinwag_history::metrics::DiskLoss;
+use chinwag_history::metrics::{DiskLoss, UnobservedFault};
 
 use super::divergence::ReplicaInspector;
 use super::events::is_buffered;
+use super::results::Agreement;
 use super::time::nanos;
+use crate::summary::Phase;
 
 /// Returns true if `step` wipes a disk.
 pub(super) fn wipes_disk(step: &ScenarioStep) -> bool {
     matches!(step.action(), ScenarioAction::Crash { lose_disk: true, .. })
 }
 
-/// Returns the disk losses of a `scenario` that began at `start`. Only an `inspector` knows which versions a wipe has destroyed.
+/// Returns the disk losses of a `scenario` that began at `start`. The `inspector` knows which versions a wipe has destroyed.
 pub(super) fn disk_losses(
     scenario: &Scenario,
     start: Duration,
-    inspector: Option<&ReplicaInspector>,
+    inspector: &ReplicaInspector,
 ) -> Vec<DiskLoss> {
-    let mut wiped = inspector.map(ReplicaInspector::last_copies).unwrap_or_default().into_iter();
+    let mut wiped = inspector.last_copies().into_iter();
     let destroys_data = |step: &&ScenarioStep| match step.action() {
         ScenarioAction::Disk { fault: DiskFault::Damage { .. } | DiskFault::Rollback, .. } => true,
         ScenarioAction::Disk { fault: DiskFault::PowerLoss, .. } => is_buffered(scenario),
@@ -36,4 +38,31 @@ pub(super) fn disk_losses(
         }
     };
     scenario.steps().iter().filter(destroys_data).map(to_loss).collect()
+}
+
+/// Returns the events of a `scenario` that began at `start`, at which an external store may have discarded writes. `agreements`
+/// has an entry for each of `phases`.
+pub(super) fn unobserved_faults(
+    scenario: &Scenario,
+    start: Duration,
+    phases: &[Phase],
+    agreements: &[Option<Agreement>],
+) -> Vec<UnobservedFault> {
+    let until_agreement = |at: Duration| {
+        let agreed = phases.iter().zip(agreements).find_map(|(phase, agreement)| {
+            let agreement = agreement.filter(|it| it.is_reached && phase.start() >= at)?;
+            Some(phase.start() + Duration::from_secs_f64(agreement.after_ms / 1000.0))
+        });
+        (at, agreed)
+    };
+    let to_fault = |step: &ScenarioStep| {
+        let (at, until) = match step.action() {
+            ScenarioAction::Crash { .. } => (step.at(), Some(step.at())),
+            ScenarioAction::Restart(_) | ScenarioAction::Heal => until_agreement(step.at()),
+            ScenarioAction::Pause { lasting, .. } => until_agreement(step.at() + *lasting),
+            _ => return None,
+        };
+        Some(UnobservedFault { at_ns: nanos(start + at), until_ns: until.map(|until| nanos(start + until)) })
+    };
+    scenario.steps().iter().filter_map(to_fault).collect()
 }

@@ -117,9 +117,8 @@ pub struct ExperimentResults {
     /// The reason why the final state is not meaningful, such as an overload. The invariants that
     /// [need a recovered cluster](Invariant::needs_recovery) are then undecided.
     pub undecided: Option<String>,
-    /// The number of operations that were not sent because their session was still waiting when the run
-    /// ended.
-    pub unsent: u64,
+    /// The scheduled time of each operation that was not sent, measured from the start of the scenario.
+    pub unsent: Vec<Duration>,
     /// How well the workload kept to its schedule.
     pub load: LoadSummary,
     /// The activity counters of each node, by node name.
@@ -139,8 +138,8 @@ pub struct ExperimentResults {
     /// The bytes of UDP payload that nodes sent to each other while the workload ran, indexed by the sender's
     /// region and then by the receiver's region. Empty without regions.
     pub region_bytes: Vec<Vec<u64>>,
-    /// The traffic between the nodes. `None` for an external store.
-    pub traffic: Option<Traffic>,
+    /// The traffic between the nodes in each phase, with its start in the scenario. Empty for an external store.
+    pub traffic: Vec<(Duration, Traffic)>,
     /// For a simulated run, the hash of every packet's time, endpoints and bytes.
     pub trace: Option<String>,
     /// The effect of the session guarantees, if the workload used any.

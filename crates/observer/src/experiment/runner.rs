@@ -23,7 +23,7 @@ use super::driver::{DriverConfig, PreloadedRecords, drive, preload};
 use super::error::ExperimentError;
 use super::events::FaultTimeline;
 use super::final_reads::read_final_values;
-use super::losses::{disk_losses, wipes_disk};
+use super::losses::{disk_losses, unobserved_faults, wipes_disk};
 use super::placement::Placements;
 use super::probes::ProbeSender;
 use super::recorder::{HistoryStorage, Recorder};
@@ -177,7 +177,8 @@ impl Runner<'_> {
         let driving = async {
             let links_before = table.stats();
             let driving = drive(plan, &clients, loaded, config.clone());
-            let (pacing, traffic) = meter.measure(start + workload.measured_after(), driving).await;
+            let (pacing, traffic) =
+                meter.measure(start, workload.measured_after(), &self.phases, driving).await;
             is_load_done.set(true);
             (pacing, traffic, bytes_between(&recorder.regions(), &links_before, &table.stats()))
         };
@@ -219,9 +220,17 @@ impl Runner<'_> {
         let after_writes = |at: Instant| at.saturating_duration_since(start + writes_until);
         let writes_stopped = EarlyWriteStop::new(&compact_history, nanos(start + writes_until - zero))
             .filter(|_| writes_until < duration && workload.reads < 1.0 && workload.trace.is_none());
-        let disk_losses = disk_losses(&scenario, start - zero, inspector.as_ref());
-        let evidence =
-            LossEvidence { state: &state, is_complete, final_reads: &final_reads, disk_losses: &disk_losses };
+        let (disk_losses, unobserved_faults) = &match &inspector {
+            Some(inspector) => (disk_losses(&scenario, start - zero, inspector), Vec::new()),
+            None => (Vec::new(), unobserved_faults(&scenario, start - zero, &self.phases, &agreements)),
+        };
+        let evidence = LossEvidence {
+            state: &state,
+            is_complete,
+            final_reads: &final_reads,
+            disk_losses,
+            unobserved_faults,
+        };
         let mut results = ExperimentResults {
             lost_writes: if compare_and_set {
                 Vec::new()

@@ -1,11 +1,14 @@
 //! The traffic between the nodes of a cluster in this process, during the measured part of a workload.
 
+use std::time::Duration;
+
 use chinwag_fuzz_net::FaultTable;
 use tokio::time::{Instant, sleep_until};
 
 use super::divergence::ReplicaInspector;
+use crate::summary::Phase;
 
-/// The traffic between the nodes while the measured requests were sent. It includes background work.
+/// The traffic between the nodes during one phase. It includes background work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// The number of requests that nodes sent to each other, plus one response for each request that arrived.
@@ -26,24 +29,33 @@ pub(super) struct TrafficMeter {
 }
 
 impl TrafficMeter {
-    /// Runs `workload`, and returns its output together with the traffic from the instant `from` to its end.
+    /// Runs a `workload` that begins at `start`. Returns its output, and the traffic of each of `phases` from the time
+    /// `measured_after` on, with the time at which that traffic began.
     pub(super) async fn measure<T>(
         &self,
-        from: Instant,
+        start: Instant,
+        measured_after: Duration,
+        phases: &[Phase],
         workload: impl Future<Output = T>,
-    ) -> (T, Option<Traffic>) {
-        let at_start = async {
-            if from > Instant::now() {
-                sleep_until(from).await;
+    ) -> (T, Vec<(Duration, Traffic)>) {
+        let later_phases = phases.iter().map(Phase::start).filter(|&time| time > measured_after);
+        let times = Vec::from_iter([measured_after].into_iter().chain(later_phases));
+        let mut totals = Vec::new();
+        let reading = async {
+            for &time in &times {
+                if start + time > Instant::now() {
+                    sleep_until(start + time).await;
+                }
+                totals.extend(self.read());
             }
-            self.read()
         };
-        let (before, output) = tokio::join!(biased; at_start, workload);
-        let traffic = before.zip(self.read()).map(|(before, after)| Traffic {
+        let ((), output) = tokio::join!(biased; reading, workload);
+        totals.extend(self.read());
+        let traffic = totals.iter().zip(totals.iter().skip(1)).map(|(before, after)| Traffic {
             messages: after.messages - before.messages,
             bytes: after.bytes.zip(before.bytes).map(|(after, before)| after - before),
         });
-        (output, traffic)
+        (output, times.into_iter().zip(traffic).collect())
     }
 
     fn read(&self) -> Option<Traffic> {

@@ -9,7 +9,7 @@ use chinwag_history::statistics::Proportion;
 use serde::{Deserialize, Serialize};
 
 use super::{Figure, Figures, Measure, Statistic, TimeSeries};
-use crate::experiment::{Agreement, ExperimentResults};
+use crate::experiment::{Agreement, ExperimentResults, Traffic};
 use crate::summary::Phase;
 use crate::sweep::ProbeResults;
 
@@ -205,14 +205,17 @@ impl ExperimentResults {
                 .map(|Agreement { is_reached, after_ms }| (Measure::RecoveryMs, after_ms, !is_reached));
             samples.at(phase.start()).values.extend(time);
         }
-        let sent = request_outcomes(history).count() as u64;
-        let whole_run = &mut samples.rest;
-        whole_run.add_rate(Measure::Unsent, Proportion::new(self.unsent, sent + self.unsent));
-        whole_run.values.extend(self.utilization.map(|value| (Measure::Utilization, value, false)));
-        if let Some(traffic) = self.traffic {
-            whole_run.totals.insert(Measure::MessagesPerRequest, traffic.messages);
-            whole_run.totals.extend(traffic.bytes.map(|bytes| (Measure::BytesPerRequest, bytes)));
+        let measured_from = self.scenario_time(history.measured_from_ns());
+        for &time in self.unsent.iter().filter(|&&time| time >= measured_from) {
+            samples.at(time).record(Measure::Unsent, Some(true));
         }
+        for &(time, Traffic { messages, bytes }) in &self.traffic {
+            let bytes = bytes.map(|bytes| (Measure::BytesPerRequest, bytes));
+            for (measure, total) in bytes.into_iter().chain([(Measure::MessagesPerRequest, messages)]) {
+                *samples.at(time).totals.entry(measure).or_default() += total;
+            }
+        }
+        samples.rest.values.extend(self.utilization.map(|value| (Measure::Utilization, value, false)));
         samples
     }
 
@@ -225,6 +228,7 @@ impl ExperimentResults {
         for request in request_outcomes(&self.compact_history) {
             let period = samples.at(self.scenario_time(request.sent_ns));
             period.record_outcome(request.is_write, Some(request.has_failed));
+            period.record(Measure::Unsent, Some(false));
             if let Some((response_ns, service_ns)) = request.response_ns.zip(request.service_ns) {
                 let service =
                     if request.is_write { TimeSeries::WriteService } else { TimeSeries::ReadService };

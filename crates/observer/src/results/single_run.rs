@@ -63,7 +63,7 @@ impl ExperimentResults {
             converged_after_ms: converged_after.map(|it| it.as_secs_f64() * 1000.0),
             violations: self.violations.clone(),
             undecided: self.undecided.clone(),
-            unsent: self.unsent,
+            unsent: self.unsent.len() as u64,
             load: self.load,
             repairs: has_inspected_nodes.then(|| RepairTotals::of(self.activity.values())),
             exchanges: self.exchanges.clone(),

@@ -70,7 +70,7 @@ pub(crate) fn small_results(seed: u64) -> ExperimentResults {
     ExperimentResults {
         compact_history: CompactHistory::from_history(&history),
         history,
-        unsent: 7,
+        unsent: vec![Duration::ZERO; 7],
         load: LoadSummary {
             late: 40,
             behind: 30,

@@ -6,6 +6,7 @@ mod data_types;
 mod delays;
 mod disk_faults;
 mod explained;
+mod measures;
 mod regions;
 mod routing;
 mod scans;
@@ -457,7 +458,7 @@ fn closed_loop_sends_after_response_and_think_time() {
     let think = Duration::from_millis(20);
     let workload = Workload { arrivals: ArrivalProcess::Closed { think }, ..sixteen_keys() };
     let ExperimentResults { history, load, unsent, .. } = run_without_faults(workload);
-    assert!(unsent <= 6, "a write whose read was the last thing a session did");
+    assert!(unsent.len() <= 6, "a write whose read was the last thing a session did");
     assert_eq!((load.late, load.idle), (0, 0));
     for session in 0..6 {
         let operations: Vec<&Operation> =

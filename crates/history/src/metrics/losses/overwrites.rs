@@ -4,9 +4,11 @@
 //! that order. Without timestamps, real time orders the writes that do not overlap, and any overlapping write may be the
 //! replacement.
 
-use super::{Fates, LossCause};
+use std::collections::BTreeMap;
+
+use super::{Fates, LossCause, Replacement};
 use crate::history::{Operation, OperationKind, RecordedDot, RecordedVersion};
-use crate::metrics::{WriteIndex, WriteOrder, WriteSet};
+use crate::metrics::{WriteIndex, WriteOrder};
 
 /// The writes of one register, indexed for the search of replacements.
 pub(super) struct Overwrites<'a> {
@@ -17,29 +19,49 @@ pub(super) struct Overwrites<'a> {
     others: Successors,
     /// For each of `others`, the latest end of that write and of those before it.
     others_ended_by_ns: Vec<u64>,
-    /// The writes on whose values other writes are based.
-    seen: WriteSet,
+    /// The writes on whose values other writes are based, each with the earliest send time of those writes.
+    seen: BTreeMap<WriteIndex, u64>,
 }
 
-/// A sequence of writes. For each position, `first_completed` has the write from there on that took effect first.
+/// A sequence of writes.
 struct Successors {
     writes: Vec<WriteIndex>,
-    first_completed: Vec<(u64, WriteIndex)>,
+    /// For each position, the first among the writes from there on that have taken effect.
+    first: Vec<Option<FirstWrite>>,
+}
+
+/// The first of several writes.
+#[derive(Clone, Copy)]
+struct FirstWrite {
+    /// The earliest time by which a write had taken effect, and that write.
+    completed: (u64, WriteIndex),
+    /// The earliest send time, which may be that of another write.
+    sent_ns: u64,
+}
+
+impl FirstWrite {
+    fn min(self, other: Self) -> Self {
+        Self { completed: self.completed.min(other.completed), sent_ns: self.sent_ns.min(other.sent_ns) }
+    }
 }
 
 impl Successors {
     fn new(order: &WriteOrder<'_>, writes: Vec<WriteIndex>) -> Self {
-        let mut first_completed = Vec::from_iter(writes.iter().map(|&it| (order.completed_by_ns(it), it)));
+        let mut first = Vec::from_iter(writes.iter().map(|&it| {
+            let time_ns = order.completed_by_ns(it);
+            (time_ns < u64::MAX)
+                .then(|| FirstWrite { completed: (time_ns, it), sent_ns: order.write(it).sent })
+        }));
         for position in (1..writes.len()).rev() {
-            first_completed[position - 1] = first_completed[position - 1].min(first_completed[position]);
+            first[position - 1] =
+                first[position - 1..=position].iter().flatten().copied().reduce(FirstWrite::min);
         }
-        Self { writes, first_completed }
+        Self { writes, first }
     }
 
-    /// Returns the write that took effect first, with the time, among those after the leading writes that `is_skipped`.
-    fn first_after(&self, is_skipped: impl Fn(WriteIndex) -> bool) -> Option<(u64, WriteIndex)> {
-        let position = self.writes.partition_point(|&write| is_skipped(write));
-        self.first_completed.get(position).copied().filter(|&(time_ns, _)| time_ns < u64::MAX)
+    /// Returns the first among the writes after the leading ones that `is_skipped`.
+    fn first_after(&self, is_skipped: impl Fn(WriteIndex) -> bool) -> Option<FirstWrite> {
+        *self.first.get(self.writes.partition_point(|&write| is_skipped(write)))?
     }
 }
 
@@ -64,19 +86,16 @@ impl<'a> Overwrites<'a> {
         }
     }
 
-    /// Returns true if a write that has taken effect is based on the value of `write`.
-    pub(super) fn was_seen(&self, write: WriteIndex) -> bool {
-        self.seen.contains(write)
-    }
-
-    /// Returns the fate that each possible replacement means for a write that no client has [seen](Self::was_seen), and the time
-    /// by which the write has certainly been replaced. `last_read_ns` is the start of the last read that returned the write.
-    pub(super) fn fates(&self, index: WriteIndex, last_read_ns: Option<u64>) -> (Fates, Option<u64>) {
+    /// Returns the replacement of a write. `last_read_ns` is the start of the last read that returned the write.
+    pub(super) fn replacement(&self, index: WriteIndex, last_read_ns: Option<u64>) -> Replacement {
         let order = self.order;
         let write = order.write(index);
         let by_timestamp = self.timestamped.first_after(|other| rank(order.write(other)) <= rank(write));
         let by_real_time = self.others.first_after(|other| Some(order.write(other).sent) <= write.done);
-        let (replaced_by_ns, replacement) = by_timestamp.into_iter().chain(by_real_time).min().unzip();
+        let first = by_timestamp.into_iter().chain(by_real_time).reduce(FirstWrite::min);
+        let (replaced_by_ns, replacement) = first.map(|it| it.completed).unzip();
+        let seen_ns = self.seen.get(&index).copied();
+        let certain_ns = first.map(|it| it.sent_ns).into_iter().chain(seen_ns).min();
 
         let ended_before = self.others_ended_by_ns.partition_point(|&end_ns| end_ns < write.sent);
         let possible = self.others.writes[ended_before..]
@@ -87,7 +106,13 @@ impl<'a> Overwrites<'a> {
                 other != index && order.write(other).done.is_none_or(|end_ns| end_ns >= write.sent)
             })
             .filter(|&other| last_read_ns.is_none_or(|read_ns| read_ns <= order.completed_by_ns(other)));
-        (possible.chain(replacement).filter_map(|other| self.fate(index, other)).collect(), replaced_by_ns)
+        let possible_ns =
+            possible.clone().next().map(|other| order.write(other).sent).into_iter().chain(certain_ns).min();
+        let fates: Fates = match seen_ns {
+            Some(_) => [None].into(),
+            None => possible.chain(replacement).filter_map(|other| self.fate(index, other)).collect(),
+        };
+        Replacement { fates, certain_ns, possible_ns }
     }
 
     /// Returns the fate of a write if `replacement` has replaced it, or `None` if a third write must have come between them.
@@ -129,14 +154,20 @@ fn sources<'a>(order: &'a WriteOrder<'_>, basis: usize) -> impl Iterator<Item = 
     operation.returned.iter().cloned().chain(written).filter_map(|version| order.writer_of(&version))
 }
 
-/// Returns the writes on whose values other writes are based. A write with a lower timestamp has replaced nothing.
-fn seen_writes(order: &WriteOrder<'_>) -> WriteSet {
+/// Returns the writes on whose values other writes are based, each with the earliest send time of those writes. A write with a
+/// lower timestamp has replaced nothing.
+fn seen_writes(order: &WriteOrder<'_>) -> BTreeMap<WriteIndex, u64> {
     let applied = order.writes().filter(|&(index, _)| order.completed_by_ns(index) < u64::MAX);
     let seen = applied.filter_map(|(_, write)| {
         let is_older = move |&source: &WriteIndex| {
             write.store_order.is_none() || rank(order.write(source)) < rank(write)
         };
-        Some(sources(order, order.basis_of(write)?).filter(is_older))
+        Some(sources(order, order.basis_of(write)?).filter(is_older).map(|source| (source, write.sent)))
     });
-    seen.flatten().collect()
+    // The writes are sorted by their send times.
+    let mut earliest = BTreeMap::new();
+    for (source, sent_ns) in seen.flatten() {
+        earliest.entry(source).or_insert(sent_ns);
+    }
+    earliest
 }

@@ -36,11 +36,18 @@ struct Ending {
     stored: Vec<u64>,
     is_complete: bool,
     disk_losses: Vec<DiskLoss>,
+    unobserved_faults: Vec<UnobservedFault>,
 }
 
 impl Ending {
     fn new(model: DataModel, stored: u64) -> Self {
-        Self { model, stored: vec![stored], is_complete: true, disk_losses: Vec::new() }
+        Self {
+            model,
+            stored: vec![stored],
+            is_complete: true,
+            disk_losses: Vec::new(),
+            unobserved_faults: Vec::new(),
+        }
     }
 
     fn with_disk_loss(self, at_ns: u64, last_copy: Option<u64>) -> Self {
@@ -59,6 +66,7 @@ impl Ending {
             is_complete: self.is_complete,
             final_reads: &[],
             disk_losses: &self.disk_losses,
+            unobserved_faults: &self.unobserved_faults,
         };
         let lost = lost_writes(&CompactHistory::from_history(&history), Some(evidence));
         lost.into_iter().map(|it| (it.operation, it.cause, it.is_certain)).collect()
@@ -103,6 +111,41 @@ fn later_put_does_not_cancel_the_loss_of_a_disk() {
     let uninspected = register(90).with_disk_loss(50, None);
     assert_eq!(uninspected.losses(&puts), [(10, Disk, false)]);
     assert_eq!(uninspected.losses(&[&puts[..], &[get(60, 10)]].concat()), []);
+}
+
+#[test]
+fn put_that_is_based_on_a_write_replaces_that_write_only_if_it_is_sent_before_the_disk_loss() {
+    for model in [DataModel::Register, DataModel::Siblings] {
+        for basis in [10, 20] {
+            let operations = [put(10, 15, None), get(20, 10), put(60, 70, Some(basis))];
+            let losses = |at_ns| Ending::new(model, 60).with_disk_loss(at_ns, Some(10)).losses(&operations);
+            assert_eq!(losses(50), [(10, Disk, true)], "{model:?}");
+            assert_eq!(losses(65), [], "{model:?}");
+        }
+    }
+}
+
+#[test]
+fn put_that_replaces_a_resurrected_value_does_not_cancel_the_loss_of_its_delete() {
+    let delete = Operation { kind: OperationKind::Delete, value: None, ..put(20, 25, Some(10)) };
+    let operations = [put(10, 15, None), delete, get(60, 10), put(90, 95, Some(60))];
+    let ending = || Ending::new(DataModel::Siblings, 90);
+    assert_eq!(ending().with_disk_loss(50, Some(20)).losses(&operations), [(20, Disk, true)]);
+    assert_eq!(ending().with_disk_loss(50, Some(7)).losses(&operations), []);
+}
+
+#[test]
+fn write_may_be_lost_in_an_unobserved_fault_until_a_read_follows_the_agreement_of_the_replicas() {
+    let losses = |until_ns, others: &[Operation]| {
+        let unobserved_faults = vec![UnobservedFault { at_ns: 50, until_ns }];
+        let earlier = [put(1, 2, None), put(10, 15, None)];
+        Ending { unobserved_faults, ..register(90) }.losses(&[&earlier, others].concat())
+    };
+    assert_eq!(losses(Some(70), &[get(60, 10), put(90, 95, None)]), [(10, Unknown, false)]);
+    assert_eq!(losses(Some(70), &[get(80, 10), put(90, 95, None)]), []);
+    assert_eq!(losses(None, &[get(80, 10), put(85, 86, None), put(90, 95, None)]), [(10, Unknown, false)]);
+    let absent = Operation { outcome: OperationOutcome::NotFound, ..operation(OperationKind::Get, 80, 81) };
+    assert_eq!(losses(Some(70), &[absent, put(90, 95, Some(80))]), [(10, Unknown, true)]);
 }
 
 #[test]

@@ -37,5 +37,5 @@ fn trace_writes_until_its_last_row() {
     std::fs::write(&file, "0,a,put,key0,50\n2,b,get,key0,\n2.999,a,put,key1,\n2.999,a,put,key1,\n").unwrap();
     let replay = TraceReplay::new(Arc::new(TraceFile::open(file.path()).unwrap()), 1.0).unwrap();
     let (results, puts) = run(|workload| workload.trace = Some(replay));
-    assert_eq!((puts.len(), results.unsent, results.load.writes_stopped), (3, 0, None));
+    assert_eq!((puts.len(), results.unsent.len(), results.load.writes_stopped), (3, 0, None));
 }
