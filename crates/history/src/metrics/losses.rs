@@ -218,6 +218,9 @@ impl<'a> KeyLosses<'a> {
         let Replacement { mut fates, certain_ns, possible_ns } = self.replacement(index);
         // A replica that has not converged may still store a write that has been replaced.
         if certain_ns.is_none() && self.kept.contains(index) {
+            if self.may_be_hidden_in_set(index) {
+                return [None, Some(LossCause::Disk)].into();
+            }
             if !self.is_undone_delete(index) {
                 return Fates::new();
             }
@@ -258,6 +261,16 @@ impl<'a> KeyLosses<'a> {
             && !self.is_mergeable
             && self.evidence.is_some_and(|it| !it.disk_losses.is_empty())
             && self.order.visible_to_write(index).iter().any(was_read_later)
+    }
+
+    /// Returns true for a change of a set whose own version has had its last copy on a lost disk. The final value does not show whether
+    /// such a change has survived, because a later change of the same member may hide it.
+    fn may_be_hidden_in_set(&self, index: WriteIndex) -> bool {
+        let version = self.order.write(index).dot.map(|dot| (self.key.to_owned(), dot));
+        let losses = self.evidence.map(|it| it.disk_losses).unwrap_or_default();
+        let mut last_copies = losses.iter().filter_map(|loss| loss.last_copies.as_ref());
+        self.is_mergeable
+            && last_copies.any(|copies| version.as_ref().is_some_and(|version| copies.contains(version)))
     }
 
     /// Returns true if an unobserved fault before `end_ns` may have discarded a write.

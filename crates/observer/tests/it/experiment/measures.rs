@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use chinwag_history::history::OperationKind;
 use chinwag_observer::experiment::{ExperimentResults, RunOptions};
 use chinwag_observer::measures::{Figure, Measure, ResultTable};
 use chinwag_observer::spec::ExperimentFile;
@@ -35,6 +36,26 @@ fn probes_lose_the_last_write_of_each_key_on_the_lost_disk() {
         assert!(lost > 0);
         assert_eq!(figure(&results, Measure::LostToDisk, None).count, Some(lost as u64), "{kind}");
     }
+}
+
+#[test]
+fn later_changes_of_a_set_do_not_hide_the_adds_on_a_lost_disk() {
+    let results = simulate(
+        "replication.r = 1
+         workload = { workload = 'sets', rate = 600, records = 1, routing = 'pinned' }
+         step = [{ at = '0s', partition = [['node0'], ['node1', 'node2']] },
+                 { at = '1s', crash = { node = 'node0', lose_disk = true } },
+                 { at = '1s', heal = true }, { at = '1s', restart = 'node0' }]",
+    );
+    let isolated = results
+        .history
+        .operations
+        .iter()
+        .filter(|it| it.is_acknowledged_write() && it.node == "node0" && it.sent < 1_000_000_000);
+    let latest = BTreeMap::from_iter(isolated.map(|write| (&write.value, write.kind)));
+    let adds = latest.values().filter(|&&kind| kind == OperationKind::Put).count() as u64;
+    let lost = figure(&results, Measure::LostToDisk, None);
+    assert!(adds > 0 && lost.count.unwrap() + lost.uncertain >= adds, "{adds} and {lost:?}");
 }
 
 #[test]
