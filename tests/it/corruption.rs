@@ -51,7 +51,7 @@ async fn a_corrupt_block_costs_only_its_own_keys_and_shows_in_the_status() {
     run_in_register_bucket(&cluster, "a", "put x kept").await.text();
     let client = cluster.client(&["a"]);
     let puts = (0..2000).map(|index| (format!("key {index}"), format!("{index:0500}"), None));
-    assert!(client.put_many(puts).await.iter().all(Result::is_ok));
+    client.put_many(puts).await.unwrap();
     // A start flushes the WAL to an SSTable.
     cluster.interrupt("a").await;
     cluster.restart(&["a"]).await;
@@ -109,7 +109,7 @@ async fn the_cluster_resumes_after_a_power_loss_has_left_holes_in_unsynced_data(
         let wals = read(&cluster, "log");
         let client = cluster.client(&["a"]).consistency(Consistency::All);
         let puts = (0..40).map(|index| (format!("key {index}"), vec![b'v'; 1000], None));
-        assert!(client.put_many(puts).await.iter().all(Result::is_ok));
+        client.put_many(puts).await.unwrap();
         ["a", "b", "c"].iter().for_each(|node| cluster.kill(node));
         if read(&cluster, "sync") == sync_logs {
             break wals.map(|wal| wal.len());

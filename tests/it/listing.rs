@@ -40,9 +40,10 @@ async fn listing_is_correct_with_a_stale_replica_and_reports_when_incomplete() {
     let mut written = client
         .consistency(Consistency::All)
         .put_many(["j", "k/1", "k/3", "l", "k/2"].map(|key| (key, "v", None)))
-        .await;
+        .await
+        .unwrap();
     cluster.interrupt("c").await;
-    client.delete("k/2", written.pop().unwrap().unwrap().context).await.unwrap();
+    client.delete("k/2", written.pop().unwrap().context).await.unwrap();
     client.put("k/4", "v").await.unwrap();
     let incomplete = cluster.run("a", &["list", "k/", "--consistency", "all"]).await;
     incomplete.assert_failed(4, &["incomplete", "c: node is unreachable"]);
@@ -51,7 +52,7 @@ async fn listing_is_correct_with_a_stale_replica_and_reports_when_incomplete() {
         .consistency(Consistency::All)
         .with_timeout(Duration::from_millis(200))
         .watch(KeySelector::One("j".into()));
-    assert!(watch.next().await.unwrap_err().is_retryable());
+    assert!(watch.next().await.unwrap().outage.is_some());
 
     cluster.restart(&["c"]).await;
     wait_until("c counts", async || {
@@ -84,13 +85,10 @@ async fn watch_resumes_on_another_node_after_crashes_and_resets_after_disk_loss(
     let expected = BTreeMap::from_iter(
         (0..1200).map(|index| (Bytes::from(format!("k/{index}")), vec![Bytes::from(vec![7; 2000])])),
     );
-    assert!(
-        client
-            .put_many(expected.iter().map(|(key, values)| (key.clone(), values[0].clone(), None)))
-            .await
-            .iter()
-            .all(Result::is_ok)
-    );
+    client
+        .put_many(expected.iter().map(|(key, values)| (key.clone(), values[0].clone(), None)))
+        .await
+        .unwrap();
     client.put("other", "v").await.unwrap();
     client.delete("k/gone", context_to_delete).await.unwrap();
     ALL.iter().for_each(|it| cluster.kill(it));

@@ -48,6 +48,7 @@ mod locks;
 #[cfg(target_os = "linux")]
 mod memory;
 mod monitoring;
+mod operations;
 mod process;
 mod reconfiguration;
 mod redis;

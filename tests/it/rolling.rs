@@ -96,11 +96,9 @@ async fn no_operation_fails_and_no_write_is_lost() {
     let counters = client
         .consistency(Consistency::All)
         .get_many((0..=total_rounds / 50).map(|index| format!("counter{index}")))
-        .await;
-    assert_eq!(
-        counters.into_iter().map(|result| words(&result.unwrap().siblings).len()).sum::<usize>(),
-        total_rounds
-    );
+        .await
+        .unwrap();
+    assert_eq!(counters.into_iter().map(|result| words(&result.siblings).len()).sum::<usize>(), total_rounds);
     for (name, rounds) in written {
         assert_eq!(registers.read(name).await.unwrap().unwrap().value.len(), rounds);
     }

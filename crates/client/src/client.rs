@@ -2,7 +2,9 @@
 
 mod access;
 mod admin;
+mod apply;
 pub mod backup;
+mod batch;
 mod conflict;
 mod error;
 mod failover;
@@ -15,13 +17,17 @@ mod typed;
 mod update;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use admin::AdminClient;
+pub use apply::{Apply, ApplyResult};
+pub use batch::{BatchError, batch};
 use bytes::Bytes;
+use chinwag_protocol::admin::BucketKind;
 use chinwag_protocol::auth::Principal;
 use chinwag_protocol::ids::client_initial_id;
 use chinwag_protocol::metrics::Metric;
@@ -30,14 +36,15 @@ use chinwag_protocol::socket;
 use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::tls::{TlsError, TlsIdentity};
 use chinwag_protocol::wire::{
-    Consistency, LocateResponse, MemberInfo, Request, RequestHandler, RequestOptions, Response, RingInfo,
-    WatchCursor, WatchResponse,
+    Consistency, ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, RequestOptions,
+    Response, RingInfo, WatchCursor, WatchResponse,
 };
 pub use error::{RequestError, SetupError};
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyContents, KeyEntry, KeyPage, List};
-pub use register::{RegisterChange, RegisterError, VersionedValue};
-pub use request::{Apply, ApplyResult, ConflictingDelete, Get, GetResult, Put, PutResult, Sibling};
+use parking_lot::Mutex;
+pub use register::{RegisterChange, RegisterContents, RegisterError, VersionedValue};
+pub use request::{ConflictingDelete, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};
 pub use update::{DeletePolicy, MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
@@ -68,6 +75,8 @@ const TIMEOUT_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 pub struct Client {
     transport: Transport,
     id_generator: Arc<OperationIdGenerator>,
+    /// The kind of each bucket, as of the last time that [`Client::apply`] had to ask.
+    kinds: Arc<Mutex<BTreeMap<String, BucketKind>>>,
     timeout: Duration,
     /// The bucket that requests address; `None` for `default`.
     bucket: Option<String>,
@@ -188,6 +197,18 @@ impl Client {
         Self::with_transport(Transport::InProcess(node))
     }
 
+    /// Returns a client for the requests of one command. If this client is [in-process](Self::in_process), an overloaded node
+    /// rejects either all of those requests or none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new_group(&self) -> Self {
+        let group = match &self.transport {
+            Transport::InProcess(node) => node.clone().new_group(),
+            Transport::Quic(_) => None,
+        };
+        Self { transport: group.map_or_else(|| self.transport.clone(), Transport::InProcess), ..self.clone() }
+    }
+
     /// Returns a client with this client's identity and settings that sends all requests to the node at
     /// `address`, for example to read that node's [metrics](Self::metrics). The new client has its own
     /// connection. Returns `None` for an [in-process](Self::in_process) client, which cannot reach other nodes.
@@ -200,6 +221,7 @@ impl Client {
         Self {
             transport,
             id_generator: Arc::default(),
+            kinds: Arc::default(),
             timeout: TIMEOUT_DEFAULT,
             bucket: None,
             strict: false,
@@ -433,6 +455,26 @@ impl Client {
             Response::Ring(ring) => Ok(ring),
             other => Err(unexpected_response(other)),
         }
+    }
+
+    fn bucket_name(&self) -> &str {
+        self.bucket.as_deref().unwrap_or("default")
+    }
+
+    fn known_kind(&self) -> Option<BucketKind> {
+        self.kinds.lock().get(self.bucket_name()).copied()
+    }
+
+    /// Asks a node for the kind of this client's bucket.
+    async fn fetch_kind(&self) -> Result<BucketKind, RequestError> {
+        let buckets = self.admin().buckets().await.map_err(RequestError::into_unapplied)?;
+        *self.kinds.lock() =
+            buckets.into_iter().filter_map(|bucket| Some((bucket.name, bucket.kind?))).collect();
+        self.known_kind().ok_or_else(|| {
+            ErrorResponse::invalid(format!("bucket {:?} does not exist", self.bucket_name()))
+                .with_hint("list the buckets with `chinwag bucket list`")
+                .into()
+        })
     }
 
     /// Returns the partition and the replicas of `key` in this client's bucket.

@@ -59,11 +59,11 @@ pub use chinwag_protocol::{
     SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, hot_keys, metrics, staleness, typed,
 };
 pub use client::{
-    AdminClient, Apply, ApplyResult, ChangeBatch, ChangeCursor, Client, ConflictingDelete, CursorError,
-    DeletePolicy, Get, GetResult, KeyContents, KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE, Lease,
-    LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError, Put, PutResult, RegisterChange,
-    RegisterError, RequestError, Session, SessionToken, SessionTokenError, SetupError, Sibling,
-    TIMEOUT_DEFAULT, UpdateError, VersionedValue, Watch, backup,
+    AdminClient, Apply, ApplyResult, BatchError, ChangeBatch, ChangeCursor, Client, ConflictingDelete,
+    CursorError, DeletePolicy, Get, GetResult, KeyContents, KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE,
+    Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError, Put, PutResult,
+    RegisterChange, RegisterContents, RegisterError, RequestError, Session, SessionToken, SessionTokenError,
+    SetupError, Sibling, TIMEOUT_DEFAULT, UpdateError, VersionedValue, Watch, backup, batch,
 };
 pub use context::{Context, ContextError};
 pub use route::Routing;

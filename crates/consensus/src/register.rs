@@ -1,7 +1,7 @@
 //! Linearizable registers: one instance of CASPaxos per key, without a log or a leader (Rystsov, "CASPaxos:
 //! Replicated State Machines without logs", 2018).
 //!
-//! A *change* is a write, a compare-and-set or a delete. A register's [`RegisterState`] holds its value, its
+//! A *change* is a write, a compare-and-set, a delete or a list of operations. A register's [`RegisterState`] holds its value, its
 //! version and the outcomes of its recent changes, so that a change is applied at most once however often it
 //! is retried.
 //!
@@ -34,8 +34,8 @@ pub use acceptor::{
     handle_request, merge_transferred, raise_version,
 };
 pub use operation::{
-    Expectation, OperationId, OperationIdError, RegisterOperation, RegisterOutcome, RegisterUpdate,
-    RegisterValue, RegisterVersion,
+    Expectation, ListEffect, OperationId, OperationIdError, RegisterList, RegisterOperation, RegisterOutcome,
+    RegisterUpdate, RegisterValue, RegisterVersion, RegisterWrite,
 };
 pub use proposer::{AcceptorSet, OperationDeadline, Proposer, ProposerDriver, ProposerResult};
 pub use state::RegisterState;

@@ -20,6 +20,7 @@ mod value;
 pub use access::{CreatedCredential, CredentialList, RoleList};
 pub use bucket::{BucketDocument, BucketList};
 pub use cluster::{MemberList, OwnerRange, RingDocument, StatusDocument};
-pub use key::{ChangesDocument, KeyDocument, OperationDocument, WriteDocument};
+pub(crate) use key::BatchWriteDocument;
+pub use key::{ChangesDocument, KeyDocument, OperationDocument, OperationValue, WriteDocument};
 pub(crate) use value::{HashFields, format_dots, remaining_ms};
 pub use value::{JsonBytes, format_dot};

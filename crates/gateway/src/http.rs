@@ -3,7 +3,7 @@
 //! Start reading at `routes`, the table of endpoints, from which `openapi` generates the API document.
 //! `route` defines the table's entries. `connection` serves one connection, and `call` validates each
 //! request. The handlers are in `keys`, `typed`, `multi_key`, `cluster`, `inspect`, `admin` and
-//! `credentials`, and `problem` defines their errors. `idempotency` and `cors` each implement one group of
+//! `credentials`, and `problem` defines their errors. `idempotency`, `register_change` and `cors` each implement one group of
 //! headers.
 
 mod admin;
@@ -20,6 +20,7 @@ mod multi_key;
 mod openapi;
 mod parameters;
 mod problem;
+mod register_change;
 mod response;
 mod route;
 mod routes;

@@ -7,7 +7,7 @@
 //! 3. `connection` handles the commands that change a connection: its `login`, its database (`databases`) and
 //!    its `transaction`.
 //! 4. `pipeline` runs the other commands concurrently, but in order for each key.
-//! 5. `execute` runs one command. It uses `backend` and `draft` for single keys, `multi_key` for several keys,
+//! 5. `execute` runs one command. It uses `backend` for single keys, `multi_key` for several keys,
 //!    and `keyspace` for listings.
 //! 6. `reply` encodes the result or the `error` in RESP2 or RESP3.
 //!
@@ -19,7 +19,6 @@ mod commands;
 mod connection;
 mod cursors;
 mod databases;
-mod draft;
 mod error;
 mod execute;
 mod glob;
@@ -27,7 +26,6 @@ mod info;
 mod keyspace;
 mod login;
 mod multi_key;
-mod operation;
 mod parser;
 mod pipeline;
 mod refusals;

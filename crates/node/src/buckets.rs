@@ -100,10 +100,19 @@ pub(crate) fn may_set_expiry(bucket: &Bucket, mutation: &Mutation) -> bool {
         Mutation::Put { value, expiry, .. } => value.is_some() && expires(*expiry),
         Mutation::Apply(operations) => operations.iter().any(|operation| match operation {
             TypedOp::Expire(..) | TypedOp::GetExpire(_) => true,
-            TypedOp::Set(_, options) => options.keep_ttl || expires(options.expiry),
-            TypedOp::Increment { .. } | TypedOp::AddMembers(_) | TypedOp::SetFields(_) => expires(None),
+            TypedOp::Set(_, options) | TypedOp::SetIf(.., options) => {
+                options.keep_ttl || expires(options.expiry)
+            }
+            TypedOp::Increment { .. }
+            | TypedOp::AddMembers(_)
+            | TypedOp::SetFields(_)
+            | TypedOp::Append(_) => expires(None),
             TypedOp::Read
             | TypedOp::Delete
+            | TypedOp::ReadEntries(_)
+            | TypedOp::Contains(_)
+            | TypedOp::Count
+            | TypedOp::DeleteIf(_)
             | TypedOp::GetDelete
             | TypedOp::RemoveMembers(_)
             | TypedOp::RemoveFields(_) => false,

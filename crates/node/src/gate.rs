@@ -15,6 +15,7 @@
 //! earned. A client whose timeouts are short therefore slows only its own stream.
 
 mod deadline;
+mod group;
 mod queue;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -27,6 +28,7 @@ use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge, MemoryPool
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, Request};
 use chinwag_topology::EpochTag;
 pub(crate) use deadline::Deadline;
+pub(crate) use group::RequestGroup;
 use parking_lot::Mutex;
 use queue::{FairQueue, Lane, WaitLimit};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -114,6 +116,10 @@ pub(crate) struct Ticket {
 #[derive(Debug)]
 pub(crate) enum QueuedRequest {
     Client(Request, ClientReply),
+    /// The first requests of a group.
+    Group(Arc<RequestGroup>, Deadline),
+    /// A further request of a group that has started. The gate does not reject such a request for its backlog.
+    Continued(Request, ClientReply),
     /// A put that the peer `forwarder` has passed on.
     Forwarded {
         put: PutRequest,
@@ -129,7 +135,8 @@ pub(crate) type Rejection = (Box<QueuedRequest>, ErrorResponse);
 impl QueuedRequest {
     const fn deadline(&self) -> Deadline {
         match self {
-            Self::Client(_, reply) => reply.deadline(),
+            Self::Client(_, reply) | Self::Continued(_, reply) => reply.deadline(),
+            Self::Group(_, deadline) => *deadline,
             Self::Forwarded { reply, .. } => reply.ticket.deadline,
         }
     }
@@ -142,7 +149,10 @@ impl QueuedRequest {
             // The requests of administrators have no timeout.
             Self::Client(request, _) if request.timeout_ms().is_none() => Lane::URGENT,
             // Listings share the lane of the empty key.
-            Self::Client(request, _) => Lane::of_key(request.key().map_or(&[][..], |key| key)),
+            Self::Client(request, _) | Self::Continued(request, _) => {
+                Lane::of_key(request.key().map_or(&[][..], |key| key))
+            }
+            Self::Group(..) => Lane::GROUPS,
             Self::Forwarded { put, .. } => Lane::of_key(&put.key),
         }
     }
@@ -241,6 +251,10 @@ impl Gate {
         }
         if state.queue.len() + state.expired.len() >= QUEUED_MAX {
             return Err((request, self.reject("too many requests wait for this node")));
+        }
+        if matches!(*request, QueuedRequest::Continued(..)) {
+            state.queue.push(lane, request, deadline, deadline.end(), now);
+            return Ok(());
         }
         let admitted = match (lane, self.peer_backlog(now)) {
             (Lane::URGENT | Lane::PROBES, _) => Ok(()),
@@ -384,7 +398,13 @@ impl Gate {
             return Ok(());
         };
         let deadline = request.deadline();
-        let served = timeout_at(deadline.latest_resume(), processor.serve()).await;
+        let count = if let QueuedRequest::Group(group, _) = request { group.len() } else { 1 };
+        let serving = async {
+            for _ in 0..count {
+                processor.serve().await;
+            }
+        };
+        let served = timeout_at(deadline.latest_resume(), serving).await;
         served.map_err(|_elapsed| self.reject_for_backlog(deadline.arrived_at.elapsed()))
     }
 
@@ -448,7 +468,9 @@ impl GateState {
             let due = match *request {
                 // The forwarder needs the rest of the timeout for its own response.
                 QueuedRequest::Forwarded { .. } => now,
-                QueuedRequest::Client(..) => request.deadline().latest_resume(),
+                QueuedRequest::Client(..) | QueuedRequest::Group(..) | QueuedRequest::Continued(..) => {
+                    request.deadline().latest_resume()
+                }
             };
             self.expired.insert((due, number), request);
         }

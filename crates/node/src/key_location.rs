@@ -65,9 +65,14 @@ impl KeyLocation {
         .with_hint("use the register operations (read, write and compare-and-set)")
     }
 
-    /// Fails if `value` exceeds the bucket's size limit, or `node_limit` if the bucket has none.
+    /// Returns the bucket's limit on the size of a value, or `node_limit` if the bucket has none.
+    pub(crate) fn value_limit(&self, node_limit: usize) -> usize {
+        self.bucket.value_bytes_max.unwrap_or(node_limit)
+    }
+
+    /// Fails if `value` exceeds the [limit](Self::value_limit).
     pub(crate) fn check_value(&self, value: Option<&Bytes>, node_limit: usize) -> Result<(), ErrorResponse> {
-        let limit = self.bucket.value_bytes_max.unwrap_or(node_limit);
+        let limit = self.value_limit(node_limit);
         match value.map_or(0, Bytes::len) {
             bytes if bytes > limit => Err(ErrorResponse::invalid(format!(
                 "the value is too large: {bytes} bytes exceeds the limit of {limit} bytes"

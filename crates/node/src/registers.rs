@@ -5,6 +5,7 @@
 //! Reading order:
 //!
 //! - `requests` validates a client's operation and builds the response.
+//! - `lists` evaluates the lists of operations that the proposer applies.
 //! - `paxos` carries messages between this node's proposer and the acceptors.
 //! - `acceptor` stores this node's votes.
 //! - `state_transfer` copies votes to a node that becomes an acceptor.
@@ -14,6 +15,7 @@
 mod acceptor;
 mod bulk;
 pub(crate) mod gc;
+mod lists;
 mod paxos;
 mod requests;
 pub(crate) mod state_transfer;

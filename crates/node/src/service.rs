@@ -204,7 +204,15 @@ impl NodeService {
     pub(crate) async fn serve_queue(self: Arc<Self>) {
         let gate = &self.listeners.gate;
         let serve = |request| match request {
-            QueuedRequest::Client(request, reply) => self.handle_admitted_request(request, reply),
+            QueuedRequest::Client(request, reply) | QueuedRequest::Continued(request, reply) => {
+                self.handle_admitted_request(request, reply)
+            }
+            QueuedRequest::Group(group, _) => {
+                group
+                    .decide(Ok(()))
+                    .into_iter()
+                    .for_each(|(request, reply)| self.handle_admitted_request(request, reply));
+            }
             QueuedRequest::Forwarded { put, epoch_tag, forwarder, reply } => {
                 self.handle_forwarded_put(put, epoch_tag, forwarder, reply);
             }
@@ -223,7 +231,14 @@ impl NodeService {
 
     fn reject(&self, (request, error): Rejection) {
         match *request {
-            QueuedRequest::Client(request, reply) => self.coordinator.outcomes.reject(&request, reply, error),
+            QueuedRequest::Client(request, reply) | QueuedRequest::Continued(request, reply) => {
+                self.coordinator.outcomes.reject(&request, reply, error)
+            }
+            QueuedRequest::Group(group, _) => {
+                for (request, reply) in group.decide(Err(error.clone())) {
+                    self.coordinator.outcomes.reject(&request, reply, error.clone());
+                }
+            }
             QueuedRequest::Forwarded { reply, .. } => {
                 peer::respond(reply, &PeerResponse::Coordinated(Err(error)))
             }

@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use chinwag_protocol::typed::{
-    Expiry, ExpiryCondition, SetOptions, Ttl, TypedError, TypedOp, TypedReply, TypedResult, TypedValue,
-    ValueType,
+    Expiry, ExpiryCondition, REPLY_BYTES_MAX, SetOptions, Ttl, TypedError, TypedOp, TypedReply, TypedResult,
+    TypedValue, ValueType,
 };
 use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use chinwag_storage::{EntryName, TypedKey};
@@ -16,8 +15,6 @@ use crate::buckets::{Bucket, default_expiry, siblings_limit};
 
 /// An upper bound on the stored size of an entry without its name and value: its dot, times and lengths.
 const ENTRY_OVERHEAD_BYTES: usize = 48;
-/// The maximum size of the values in the replies to one request.
-const REPLY_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 /// A key whose expired entries exceed this size is not created again until they are reclaimed or deleted.
 const EXPIRED_BYTES_MAX: usize = 2 * VALUE_BYTES_LIMIT;
 
@@ -45,7 +42,7 @@ pub(crate) fn ttl(key: &TypedKey) -> Option<Ttl> {
 /// Returns the longest string, member or field name that `operation` stores.
 pub(crate) fn longest_value(operation: &TypedOp) -> Option<&Bytes> {
     match operation {
-        TypedOp::Set(value, _) => Some(value),
+        TypedOp::Set(value, _) | TypedOp::SetIf(_, value, _) | TypedOp::Append(value) => Some(value),
         TypedOp::Increment { field, .. } => field.as_ref(),
         TypedOp::AddMembers(members) => members.iter().max_by_key(|member| member.len()),
         TypedOp::SetFields(fields) => {
@@ -57,18 +54,11 @@ pub(crate) fn longest_value(operation: &TypedOp) -> Option<&Bytes> {
         | TypedOp::RemoveMembers(_)
         | TypedOp::RemoveFields(_)
         | TypedOp::Expire(..)
-        | TypedOp::GetExpire(_) => None,
-    }
-}
-
-/// Returns the length of the list of members or fields in `operation`.
-pub(crate) const fn name_count(operation: &TypedOp) -> usize {
-    match operation {
-        TypedOp::AddMembers(names) | TypedOp::RemoveMembers(names) | TypedOp::RemoveFields(names) => {
-            names.len()
-        }
-        TypedOp::SetFields(fields) => fields.len(),
-        _ => 0,
+        | TypedOp::GetExpire(_)
+        | TypedOp::DeleteIf(_)
+        | TypedOp::ReadEntries(_)
+        | TypedOp::Contains(_)
+        | TypedOp::Count => None,
     }
 }
 
@@ -86,10 +76,6 @@ const fn type_of(name: &EntryName) -> ValueType {
 
 fn entry_bytes(name: &EntryName, value: &Bytes) -> usize {
     ENTRY_OVERHEAD_BYTES + name.bytes().len() + value.len()
-}
-
-fn count_reply(count: impl Into<usize>) -> TypedReply {
-    TypedReply::Integer(count.into().try_into().unwrap_or(i64::MAX))
 }
 
 /// The state of one request while its operations are applied.
@@ -111,7 +97,7 @@ impl OperationBatch<'_> {
             TypedOp::Delete => {
                 let existed = self.key.exists();
                 self.key.clear();
-                Ok(count_reply(existed))
+                Ok(TypedReply::count(existed))
             }
             TypedOp::GetDelete => {
                 let previous = self.read_string()?;
@@ -135,12 +121,18 @@ impl OperationBatch<'_> {
             TypedOp::RemoveFields(fields) => {
                 self.remove(ValueType::Hash, fields.into_iter().map(EntryName::Field))
             }
-            TypedOp::Expire(expiry, conditions) => Ok(count_reply(self.expire(expiry, &conditions))),
+            TypedOp::Expire(expiry, conditions) => Ok(TypedReply::count(self.expire(expiry, &conditions))),
             TypedOp::GetExpire(expiry) => {
                 let previous = self.read_string()?;
                 self.expire(expiry, &[]);
                 Ok(previous)
             }
+            TypedOp::SetIf(..)
+            | TypedOp::DeleteIf(_)
+            | TypedOp::Append(_)
+            | TypedOp::ReadEntries(_)
+            | TypedOp::Contains(_)
+            | TypedOp::Count => Err(TypedError::Unsupported),
         }
     }
 
@@ -151,7 +143,7 @@ impl OperationBatch<'_> {
     ) -> TypedResult {
         let exists = self.key.exists();
         let is_allowed = if_exists.is_none_or(|required| required == exists);
-        let reply = if get { self.read_string()? } else { count_reply(is_allowed) };
+        let reply = if get { self.read_string()? } else { TypedReply::count(is_allowed) };
         if is_allowed {
             let now_ms = self.key.now_ms();
             let expires_at_ms = if keep_ttl && exists {
@@ -189,12 +181,12 @@ impl OperationBatch<'_> {
         for (name, value) in entries {
             self.key.insert(name, value);
         }
-        Ok(count_reply(self.key.iter().len() - count_before))
+        Ok(TypedReply::count(self.key.iter().len() - count_before))
     }
 
     fn remove(&mut self, expected: ValueType, names: impl Iterator<Item = EntryName>) -> TypedResult {
         self.check_type(expected)?;
-        Ok(count_reply(names.filter(|name| self.key.remove(name)).count()))
+        Ok(TypedReply::count(names.filter(|name| self.key.remove(name)).count()))
     }
 
     /// Changes the expiry if the key exists and all `conditions` hold. Returns true in that case.
@@ -230,11 +222,7 @@ impl OperationBatch<'_> {
 
     /// Fails if the response has no space for another copy of the key's value.
     fn reserve_reply(&mut self) -> Result<(), TypedError> {
-        let bytes = self.reply_bytes + self.key_bytes();
-        if bytes > REPLY_BYTES_MAX {
-            return Err(TypedError::TooLarge { bytes, limit: REPLY_BYTES_MAX });
-        }
-        self.reply_bytes = bytes;
+        self.reply_bytes = TypedError::check_size(self.reply_bytes + self.key_bytes(), REPLY_BYTES_MAX)?;
         Ok(())
     }
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 pub use chinwag_consensus::register::{
-    Expectation, OperationId, OperationIdError, RegisterOperation, RegisterOutcome, RegisterUpdate,
-    RegisterValue, RegisterVersion,
+    Expectation, OperationId, OperationIdError, RegisterList, RegisterOperation, RegisterOutcome,
+    RegisterUpdate, RegisterValue, RegisterVersion,
 };
 use serde::{Deserialize, Serialize};
 

@@ -51,6 +51,12 @@ impl WriteScope {
     pub const fn of_register_change(condition: Option<&Expectation>) -> Self {
         if condition.is_some() { Self::Seen } else { Self::Any }
     }
+
+    /// Returns the scope of a list of operations on a register. Any other condition than the version can hold again after
+    /// newer writes.
+    pub const fn of_register_list(condition: Option<&Expectation>) -> Self {
+        if matches!(condition, Some(Expectation::Version(_))) { Self::Seen } else { Self::Any }
+    }
 }
 
 /// Watches the threads through which some of a server's requests pass. A stall of any of these threads counts as a stall.

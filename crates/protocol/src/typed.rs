@@ -1,7 +1,7 @@
-//! The values and operations of buckets of kind `typed`, and the expiry of keys.
+//! The operations on one key of a `typed` or `register` bucket, the values of typed buckets, and the expiry of keys.
 //!
-//! Each operation behaves like the Redis command that its description names, on the state that the
-//! coordinator knows after it has read the key at the request's consistency level.
+//! Each operation behaves like the Redis command that its description names. In a typed bucket, it sees the state that the
+//! coordinator knows after it has read the key at the request's consistency level. In a register, it is linearizable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,10 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::MESSAGE_BYTES_MAX;
+
 /// The maximum number of operations in one request.
 pub const OPERATIONS_MAX: usize = 1024;
 /// The maximum number of members and fields that the operations of one request can name.
 pub const NAMES_MAX: usize = 1 << 16;
+/// The maximum size of the values in the replies to one request, in bytes.
+pub const REPLY_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 
 /// The value of a key in a typed bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +37,16 @@ impl TypedValue {
             Self::String(_) => ValueType::String,
             Self::Set(_) => ValueType::Set,
             Self::Hash(_) => ValueType::Hash,
+        }
+    }
+
+    /// Returns the approximate memory that this value occupies, in bytes.
+    pub fn memory_size(&self) -> usize {
+        let size = |bytes: &Bytes| size_of::<Bytes>() + bytes.len();
+        match self {
+            Self::String(value) => size(value),
+            Self::Set(members) => members.iter().map(size).sum(),
+            Self::Hash(fields) => fields.keys().chain(fields.values()).map(size).sum(),
         }
     }
 }
@@ -101,18 +115,19 @@ impl Expiry {
     }
 }
 
-/// An operation on one key of a typed bucket. A failed operation does not change the key's value.
+/// An operation on one key. A failed operation does not change the key's value.
+///
+/// Only a typed bucket has sets and hashes, and only a register can compare a value or append to one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TypedOp {
-    /// Returns [`TypedReply::Value`], as the earlier operations of the request have left it. To read a key
-    /// without changing it, send a get instead.
+    /// Returns [`TypedReply::Value`], as the earlier operations of the request have left it.
     Read,
     /// Replaces a value of any type with a string (`SET`). Returns [`TypedReply::Previous`] if
     /// [`SetOptions::get`] is true. Otherwise returns 1, or 0 if the condition does not hold.
     Set(Bytes, SetOptions),
     /// Deletes the key (`DEL`). Returns 1, or 0 if the key did not exist.
     Delete,
-    /// Deletes a string and returns it as [`TypedReply::Previous`] (`GETDEL`). Requires the bucket setting
+    /// Deletes a string and returns it as [`TypedReply::Previous`] (`GETDEL`). A typed bucket needs the setting
     /// `loose_conditions`.
     GetDelete,
     /// Adds to a counter (`INCRBY`, `HINCRBY`), which starts at 0. Returns the new value.
@@ -135,18 +150,52 @@ pub enum TypedOp {
     Expire(Expiry, Vec<ExpiryCondition>),
     /// Changes the expiry of a string, and returns the string as [`TypedReply::Previous`] (`GETEX`).
     GetExpire(Expiry),
+    /// Like [`Set`](Self::Set), but writes only if the comparison holds (`SET` with `IFEQ` or `IFNE`).
+    SetIf(Comparison, Bytes, SetOptions),
+    /// Deletes the key if the comparison holds (`DELEX`). Returns 1, or 0 if nothing was deleted.
+    DeleteIf(Comparison),
+    /// Appends to a string, which starts empty (`APPEND`). Returns the new length.
+    Append(Bytes),
+    /// Like [`Read`](Self::Read), but the reply may omit the time to live, and all members or fields except the given ones.
+    ReadEntries(Vec<Bytes>),
+    /// Returns 1 if the set has this member or the hash has this field, and 0 otherwise (`SISMEMBER`, `HEXISTS`).
+    Contains(Bytes),
+    /// Returns the number of members or fields, which is 0 if the key does not exist (`SCARD`, `HLEN`).
+    Count,
 }
 
 impl TypedOp {
-    /// Returns true if the operation requires the bucket setting `loose_conditions`. Such an operation
-    /// suggests that only one of several concurrent clients succeeds, which a typed bucket cannot guarantee.
-    pub const fn needs_loose_conditions(&self) -> bool {
-        matches!(
-            self,
-            Self::GetDelete
-                | Self::Set(_, SetOptions { get: true, .. } | SetOptions { if_exists: Some(_), .. })
-        )
+    /// Returns true if the operation never changes the key.
+    pub const fn is_read(&self) -> bool {
+        matches!(self, Self::Read | Self::ReadEntries(_) | Self::Contains(_) | Self::Count)
     }
+
+    /// Returns the length of the operation's list of members or fields to change.
+    pub const fn name_count(&self) -> usize {
+        match self {
+            Self::AddMembers(names) | Self::RemoveMembers(names) | Self::RemoveFields(names) => names.len(),
+            Self::SetFields(fields) => fields.len(),
+            _ => 0,
+        }
+    }
+
+    /// Returns the expiry that the operation names.
+    pub const fn expiry(&self) -> Option<Expiry> {
+        match self {
+            Self::Set(_, options) | Self::SetIf(.., options) => options.expiry,
+            Self::Expire(expiry, _) | Self::GetExpire(expiry) => Some(*expiry),
+            _ => None,
+        }
+    }
+}
+
+/// A condition on a register's value.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Comparison {
+    /// The register has this value (`IFEQ`).
+    Equal(Bytes),
+    /// The register has another value, or none (`IFNE`).
+    NotEqual(Bytes),
 }
 
 /// The options of [`TypedOp::Set`]. The default is an unconditional write with the bucket's TTL.
@@ -156,10 +205,10 @@ pub struct SetOptions {
     pub expiry: Option<Expiry>,
     /// If true, an existing key keeps its expiry, and `expiry` applies only to a new key (`KEEPTTL`).
     pub keep_ttl: bool,
-    /// Writes only if the key exists (`Some(true)`, `XX`) or does not exist (`Some(false)`, `NX`). Requires
-    /// the bucket setting `loose_conditions`.
+    /// Writes only if the key exists (`Some(true)`, `XX`) or does not exist (`Some(false)`, `NX`). A typed bucket
+    /// needs the setting `loose_conditions`.
     pub if_exists: Option<bool>,
-    /// If true, returns the previous string, and fails for another type (`GET`). Requires the bucket setting
+    /// If true, returns the previous string, and fails for another type (`GET`). A typed bucket needs the setting
     /// `loose_conditions`.
     pub get: bool,
 }
@@ -186,6 +235,13 @@ pub enum TypedReply {
     Previous(Option<Bytes>),
     /// The key's value if the key exists, and its time to live if it expires.
     Value(Option<TypedValue>, Option<Ttl>),
+}
+
+impl TypedReply {
+    /// Returns the reply that consists of `count`.
+    pub fn count(count: impl Into<usize>) -> Self {
+        Self::Integer(count.into().try_into().unwrap_or(i64::MAX))
+    }
 }
 
 /// The reason why one [`TypedOp`] failed. The other operations of the request are still applied.
@@ -216,7 +272,7 @@ pub enum TypedError {
     /// The key cannot be created again, because it stores too many expired entries that are not yet reclaimed.
     #[error("the key stores too much expired data, because a replica has not confirmed the expiry")]
     TooMuchExpired,
-    /// The set or hash would be too large, or the replies of the request would be.
+    /// The value would be too large, or the replies of the request would be.
     #[error("the key's value or the response would have {bytes} bytes, which exceeds the limit of {limit}")]
     TooLarge {
         /// The size that the operation would reach, in bytes.
@@ -224,9 +280,20 @@ pub enum TypedError {
         /// The limit, in bytes.
         limit: usize,
     },
+    /// The bucket's kind cannot execute the operation. Clients and nodes normally reject the whole request instead.
+    #[error("the bucket's kind does not support this operation")]
+    Unsupported,
 }
 
 impl TypedError {
+    /// Returns `bytes`.
+    ///
+    /// # Errors
+    /// Fails with [`TooLarge`](Self::TooLarge) if `bytes` exceeds `limit`.
+    pub const fn check_size(bytes: usize, limit: usize) -> Result<usize, Self> {
+        if bytes > limit { Err(Self::TooLarge { bytes, limit }) } else { Ok(bytes) }
+    }
+
     /// Returns a suggested remedy, if one is known.
     pub const fn hint(&self) -> Option<&'static str> {
         match self {
@@ -238,10 +305,18 @@ impl TypedError {
                 Some("delete the key, or run `chinwag cluster status` to find the replica")
             }
             Self::TooLarge { .. } => Some("divide the data among several keys"),
-            Self::NotAnInteger | Self::Overflow => None,
+            Self::NotAnInteger | Self::Overflow | Self::Unsupported => None,
         }
     }
 }
 
 /// The result of one [`TypedOp`].
 pub type TypedResult = Result<TypedReply, TypedError>;
+
+/// Parses a decimal 64-bit integer as Redis does: without a plus sign, leading zeros or spaces.
+pub fn parse_integer(text: &[u8]) -> Option<i64> {
+    match text {
+        b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => str::from_utf8(text).ok()?.parse().ok(),
+        _ => None,
+    }
+}

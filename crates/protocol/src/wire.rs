@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use chinwag_membership::{MemberState, N_MAX};
-use chinwag_topology::Capability;
+pub use chinwag_topology::{Capability, RAISE_VERSION_HINT};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -59,6 +59,12 @@ pub struct RequestOptions {
 pub trait RequestHandler: fmt::Debug + Send + Sync {
     /// Starts processing `request`. If the node stops first, the returned channel closes without a response.
     fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response>;
+
+    /// Returns a handler for the requests of one command, which an overloaded node admits or rejects together. The default is
+    /// `None`, which means that each request is judged alone.
+    fn new_group(self: Arc<Self>) -> Option<Arc<dyn RequestHandler>> {
+        None
+    }
 }
 
 /// A request from a client.
@@ -248,6 +254,9 @@ impl Request {
             Self::Register(RegisterRequest {
                 operation: RegisterOperation::RegisterUpdate(update), ..
             }) => WriteScope::of_register_change(update.expect.as_ref()),
+            Self::Register(RegisterRequest { operation: RegisterOperation::Apply(list), .. }) => {
+                WriteScope::of_register_list(list.expect.as_ref())
+            }
             _ => WriteScope::Seen,
         }
     }

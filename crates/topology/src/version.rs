@@ -20,6 +20,8 @@ pub enum Capability {
     OmittedValues,
     /// A node reports the keys that have lately cost the most.
     HotKeys,
+    /// A register's proposer applies a list of operations, and the register stores the replies.
+    RegisterLists,
 }
 
 impl Capability {
@@ -30,7 +32,8 @@ impl Capability {
             | Self::DependencyReads
             | Self::SmallExchanges
             | Self::OmittedValues
-            | Self::HotKeys => ClusterVersion::V0_5,
+            | Self::HotKeys
+            | Self::RegisterLists => ClusterVersion::V0_5,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `chinwag typed`: changes the counters, sets and hashes of a typed bucket. Also formats these values and
+//! `chinwag typed`: changes counters, sets, hashes and expiry times. Also formats these values and
 //! their expiry for the other commands.
 
 use std::ffi::OsString;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::RequestError;
 use chinwag_client::typed::{Expiry, Ttl, TypedOp, TypedValue};
-use chinwag_gateway::documents::OperationDocument;
+use chinwag_gateway::documents::{OperationDocument, OperationValue};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 
 use super::session::SessionArgs;
@@ -19,14 +19,15 @@ use crate::cli::request;
 
 /// Change counters, sets and hashes
 ///
-/// These commands need a bucket of kind `typed`, in which the cluster merges concurrent changes. Use `chinwag
-/// get`, `put` and `delete` to read, overwrite and delete the keys of such a bucket.
+/// These commands need a bucket of kind `typed`, in which the cluster merges concurrent changes. `increment` without
+/// a field and `expire` also work in a bucket of kind `register`, where they are linearizable. Use `chinwag get`, `put`
+/// and `delete` to read, overwrite and delete the keys.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TypedCommand {
     /// Add to a counter, and print its new value
     ///
-    /// A counter starts at 0. All concurrent increments are counted, but two concurrent commands may print
-    /// the same new value. Exit code 3 means that the increment may or may not have been applied. If you then
+    /// A counter starts at 0. All concurrent increments are counted, but in a typed bucket, two concurrent commands may
+    /// print the same new value. Exit code 3 means that the increment may or may not have been applied. If you then
     /// repeat the command, the amount may be added twice.
     #[command(
         alias = "incr",
@@ -214,7 +215,9 @@ impl TypedRequestArgs {
         let result = applied.integer().map_err(TypedRequestError)?;
 
         if self.output.json {
-            print_write_result(&output::json_line(&OperationDocument { result }))?;
+            print_write_result(&output::json_line(&OperationDocument {
+                result: Some(OperationValue::Integer(result)),
+            }))?;
         } else if !is_expire {
             print_write_result(&format!("{result}\n"))?;
         } else if result == 0 {

@@ -1,6 +1,7 @@
 //! `chinwag watch`: prints the current values of keys, and then each change.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::{ChangeCursor, Consistency, KeyEntry, KeySelector, Watch};
@@ -85,7 +86,7 @@ async fn print_all(
     as_json: bool,
 ) -> Result<(), CliError> {
     loop {
-        match watch.next().await {
+        match watch.poll(Duration::MAX).await {
             Ok(changes) => {
                 if changes.is_reset && printed.is_some() {
                     output::print_stderr(

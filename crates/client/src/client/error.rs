@@ -98,6 +98,14 @@ pub enum RequestError {
 
 impl RequestError {
     /// Converts the failure to connect to the node at `address`.
+    /// Converts the error of a request that cannot have changed anything, although its own outcome is unknown.
+    pub(crate) fn into_unapplied(self) -> Self {
+        if self.code() != ErrorCode::Unknown {
+            return self;
+        }
+        ErrorResponse::unavailable(self.message()).with_optional_hint(self.hint()).into()
+    }
+
     pub(crate) fn from_dial(address: SocketAddr, reason: DialError) -> Self {
         match reason {
             DialError::Denied(response) if response.code == ErrorCode::Unauthenticated => {

@@ -1,4 +1,4 @@
-//! Multi-key requests: batches and paginated listings. None of them is atomic.
+//! Paginated listings, and the reads of the keys that they find. A listing is not atomic.
 
 use std::collections::BTreeMap;
 use std::future::IntoFuture;
@@ -12,14 +12,11 @@ use chinwag_protocol::typed::{Ttl, TypedValue};
 use chinwag_protocol::wire::{Request, Response};
 use futures_util::{Stream, StreamExt, stream};
 
+use super::batch::BATCH_CONCURRENCY;
 use super::request::ResponseFuture;
-use super::{Client, GetResult, PutResult, RequestError, VersionedValue, to_timeout_ms, unexpected_response};
-use crate::Context;
+use super::{Client, GetResult, RequestError, VersionedValue, to_timeout_ms, unexpected_response};
 #[cfg(doc)]
 use crate::ErrorCode;
-
-/// The maximum number of a batch's requests in flight. Requests to the same node share packets.
-const BATCH_CONCURRENCY: usize = 32;
 
 /// A builder for one page of a key listing, from [`Client::list`]. Await it to send the request.
 #[derive(Debug)]
@@ -65,35 +62,6 @@ pub enum KeyContents {
 }
 
 impl Client {
-    /// Reads `keys` concurrently, up to 32 at a time, and returns the results in the order of the keys. Each
-    /// get uses the client's consistency level and timeout (by default a quorum and 5 s).
-    ///
-    /// # Errors
-    /// Each get succeeds or fails on its own, with the errors of [`Client::get`].
-    pub async fn get_many<K: Into<Bytes>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> Vec<Result<GetResult, RequestError>> {
-        let gets = Vec::from_iter(keys.into_iter().map(|key| self.get(key).into_future()));
-        stream::iter(gets).buffered(BATCH_CONCURRENCY).collect().await
-    }
-
-    /// Writes values concurrently, up to 32 at a time, and returns the results in the order of `puts`. Each
-    /// item is a key, a value and an optional causal context. Each put uses the client's consistency level
-    /// and timeout (by default a quorum and 5 s).
-    ///
-    /// # Errors
-    /// Each put succeeds or fails on its own, with the errors of [`Client::put`].
-    pub async fn put_many<K: Into<Bytes>, V: Into<Bytes>>(
-        &self,
-        puts: impl IntoIterator<Item = (K, V, Option<Context>)>,
-    ) -> Vec<Result<PutResult, RequestError>> {
-        let put = |(key, value, context): (K, V, _)| {
-            super::Put::new(self, key.into(), Some(value.into()), context).into_future()
-        };
-        stream::iter(Vec::from_iter(puts.into_iter().map(put))).buffered(BATCH_CONCURRENCY).collect().await
-    }
-
     /// Lists one page of the keys that begin with `prefix`, in byte order.
     ///
     /// Returns a builder: set options, then `.await` it. By default the page starts at the first key and has

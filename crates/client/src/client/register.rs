@@ -1,6 +1,9 @@
 //! Operations on linearizable registers. The client sends an operation to one node after another, under the
 //! same id, until a majority of the replicas has decided it or the timeout expires.
 
+mod compat;
+mod list;
+
 use std::future::IntoFuture;
 use std::pin::Pin;
 use std::time::Duration;
@@ -14,12 +17,14 @@ use chinwag_protocol::register::{
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
 use chinwag_protocol::typed::{Expiry, Ttl};
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Request, Response};
+use chinwag_protocol::wire::{ErrorResponse, Request, Response};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::failover::{RESPONSE_GRACE, decode_response, send_in_process, send_queue_error};
 use super::{Client, RequestError, Transport, to_timeout_ms, unexpected_response};
+#[cfg(doc)]
+use crate::ErrorCode;
 use crate::connections::NodeConnection;
 use crate::ids::IssuedId;
 
@@ -81,18 +86,36 @@ impl RegisterError {
     }
 }
 
+impl From<RegisterError> for RequestError {
+    /// Drops the operation id and the current value. The result still [tells](RequestError::nothing_changed) whether the change
+    /// may have been applied.
+    fn from(error: RegisterError) -> Self {
+        match error {
+            RegisterError::Mismatch { .. } => ErrorResponse::invalid(error.to_string()).into(),
+            RegisterError::NotApplied(error) => error.into_unapplied(),
+            RegisterError::Unknown { reason, .. } => ErrorResponse::unknown(reason.message()).into(),
+        }
+    }
+}
+
 /// A builder for a register write, compare-and-set or delete. Await it to send the change and get the
-/// register's new version.
+/// register's new version. For a [list of operations](Client::apply_to_register), the result has the replies instead.
 #[derive(Debug)]
 #[must_use = "a request is sent when it is awaited"]
-pub struct RegisterChange<'a> {
+pub struct RegisterChange<'a, C = RegisterContents> {
     client: &'a Client,
     key: Bytes,
-    value: Option<Bytes>,
-    expiry: Expiry,
+    change: C,
     expect: Option<Expectation>,
     identity: ChangeIdentity,
     session: Option<&'a mut WireSessionToken>,
+}
+
+/// The value that a [`RegisterChange`] writes, or its delete.
+#[derive(Debug)]
+pub struct RegisterContents {
+    value: Option<Bytes>,
+    expiry: Expiry,
 }
 
 /// How a register recognises a change that was sent before.
@@ -149,7 +172,11 @@ impl Client {
     /// - [`RegisterError::Mismatch`]: the register does not meet a condition that
     ///   [`RegisterChange::expecting`] set.
     pub fn write(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> RegisterChange<'_> {
-        RegisterChange { value: Some(value.into()), ..self.delete_register(key) }
+        RegisterChange::new(
+            self,
+            key.into(),
+            RegisterContents { value: Some(value.into()), expiry: Expiry::Never },
+        )
     }
 
     /// Compare-and-set: writes `value` to the register `key` if the register meets `expect`.
@@ -169,15 +196,15 @@ impl Client {
     /// ```no_run
     /// # use chinwag_client::{Client, Expectation, RegisterError};
     /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// // A counter that loses no increment.
-    /// let counters = client.bucket("counters");
-    /// let mut latest = counters.read("visits").await?;
+    /// // Doubles a number, and loses no concurrent change.
+    /// let numbers = client.bucket("numbers");
+    /// let mut latest = numbers.read("size").await?;
     /// loop {
-    ///     let (expect, count) = match &latest {
-    ///         Some(counter) => (Expectation::Version(counter.version), str::from_utf8(&counter.value)?.parse()?),
-    ///         None => (Expectation::Absent, 0_u64),
+    ///     let (expect, size) = match &latest {
+    ///         Some(found) => (Expectation::Version(found.version), str::from_utf8(&found.value)?.parse()?),
+    ///         None => (Expectation::Absent, 1_u64),
     ///     };
-    ///     match counters.cas("visits", expect, (count + 1).to_string()).await {
+    ///     match numbers.cas("size", expect, (2 * size).to_string()).await {
     ///         Ok(_version) => return Ok(()),
     ///         Err(RegisterError::Mismatch { current }) => latest = current,
     ///         Err(error) => return Err(error.into()),
@@ -203,15 +230,7 @@ impl Client {
     /// # Errors
     /// [`RegisterError`], in the same cases as [`Client::write`].
     pub fn delete_register(&self, key: impl Into<Bytes>) -> RegisterChange<'_> {
-        RegisterChange {
-            client: self,
-            key: key.into(),
-            value: None,
-            expiry: Expiry::Never,
-            expect: None,
-            identity: ChangeIdentity::New,
-            session: None,
-        }
+        RegisterChange::new(self, key.into(), RegisterContents { value: None, expiry: Expiry::Never })
     }
 
     /// Determines the outcome of a change of `key` that failed with [`RegisterError::Unknown`].
@@ -231,7 +250,9 @@ impl Client {
             RegisterOutcome::Applied(version) => Ok(Some(version)),
             RegisterOutcome::Cancelled => Ok(None),
             RegisterOutcome::Forgotten(_) => Err(ErrorResponse::unknown(FORGOTTEN_MESSAGE).into()),
-            RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_) => Err(unexpected_outcome()),
+            RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_) | RegisterOutcome::Replied(..) => {
+                Err(unexpected_outcome())
+            }
         }
     }
 
@@ -241,26 +262,19 @@ impl Client {
         session: Option<&mut WireSessionToken>,
     ) -> Result<Option<VersionedValue>, RequestError> {
         let mut attempts = RegisterAttempts::new(self, key, session);
-        match attempts.execute(RegisterOperation::Read).await? {
-            RegisterOutcome::Found(found) => Ok(found.map(|found| attempts.with_ttl(found))),
-            _ => Err(unexpected_outcome()),
-        }
+        Ok(attempts.read().await?.map(|found| attempts.with_ttl(found)))
     }
 }
 
-impl<'a> RegisterChange<'a> {
+impl<'a, C> RegisterChange<'a, C> {
+    const fn new(client: &'a Client, key: Bytes, change: C) -> Self {
+        Self { client, key, change, expect: None, identity: ChangeIdentity::New, session: None }
+    }
+
     /// Applies the change only if the register meets `expect`. By default, writes and deletes are
     /// unconditional.
     pub fn expecting(self, expect: Expectation) -> Self {
         Self { expect: Some(expect), ..self }
-    }
-
-    /// Sets when the value expires. By default the value does not expire, even if the previous one did.
-    ///
-    /// A time to live starts when the coordinator receives the change. The value can end early by as much as the
-    /// cluster times of two nodes differ. Once any operation has found the value expired, no later one finds it.
-    pub fn expiry(self, expiry: Expiry) -> Self {
-        Self { expiry, ..self }
     }
 
     /// Makes this change a retry of the one that failed with [`RegisterError::Unknown`] and this `id`. If
@@ -287,62 +301,16 @@ impl<'a> RegisterChange<'a> {
     pub(super) fn in_session(self, session: Option<&'a mut WireSessionToken>) -> Self {
         Self { session, ..self }
     }
+}
 
-    async fn send(self) -> Result<RegisterVersion, RegisterError> {
-        let mut attempts = RegisterAttempts {
-            expiry: self.expiry,
-            ..RegisterAttempts::new(self.client, self.key, self.session)
-        };
-        let mut after_us = 0;
-        loop {
-            let (id, completed_before_us, issued) =
-                attempts.identify(self.identity, after_us).await.map_err(RegisterError::NotApplied)?;
-            let change = RegisterUpdate {
-                id,
-                acked_before_us: completed_before_us,
-                expect: self.expect.clone(),
-                value: self.value.clone(),
-                expires_at_ms: None,
-                dependencies: Bytes::new(),
-            };
-            let reason = match (
-                attempts.execute(RegisterOperation::RegisterUpdate(change)).await,
-                attempts.may_be_applied,
-            ) {
-                (Ok(RegisterOutcome::Applied(version)), _) => return Ok(version),
-                (Ok(RegisterOutcome::Mismatch(current)), _) => {
-                    return Err(RegisterError::Mismatch { current: current.map(|it| attempts.with_ttl(it)) });
-                }
-                (Err(error), false) => return Err(RegisterError::NotApplied(error)),
-                // This id can no longer be applied, and has had no effect.
-                (Ok(outcome @ RegisterOutcome::Cancelled), _)
-                | (Ok(outcome @ RegisterOutcome::Forgotten(_)), false) => {
-                    if let RegisterOutcome::Forgotten(until_us) = outcome {
-                        after_us = until_us;
-                    }
-                    let can_renew_id = match self.identity {
-                        ChangeIdentity::New => true,
-                        ChangeIdentity::Repeated(_) => false,
-                        ChangeIdentity::Keyed { .. } => outcome != RegisterOutcome::Cancelled,
-                    };
-                    if can_renew_id && attempts.has_time() {
-                        continue;
-                    }
-                    let reason = "the operation id can no longer be used: the operation was canceled, \
-                        failed its precondition, or expired";
-                    let error =
-                        ErrorResponse::unavailable(reason).with_hint("send the write as a new operation");
-                    return Err(RegisterError::NotApplied(error.into()));
-                }
-                (Ok(RegisterOutcome::Forgotten(_)), true) => ErrorResponse::unknown(FORGOTTEN_MESSAGE).into(),
-                (Ok(RegisterOutcome::Found(_)), _) => unexpected_outcome(),
-                (Err(error), true) => error,
-            };
-            if let Some(issued) = issued {
-                issued.mark_unresolved();
-            }
-            return Err(RegisterError::Unknown { id, reason });
-        }
+impl RegisterChange<'_> {
+    /// Sets when the value expires. By default the value does not expire, even if the previous one did.
+    ///
+    /// A time to live starts when the coordinator receives the change. The value can end early by as much as the
+    /// cluster times of two nodes differ. Once any operation has found the value expired, no later one finds it.
+    pub fn expiry(mut self, expiry: Expiry) -> Self {
+        self.change.expiry = expiry;
+        self
     }
 }
 
@@ -351,7 +319,10 @@ impl<'a> IntoFuture for RegisterChange<'a> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send + 'a>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
+        let Self { client, key, change, expect, identity, session } = self;
+        Box::pin(
+            async move { RegisterAttempts::new(client, key, session).write(identity, expect, change).await },
+        )
     }
 }
 
@@ -365,6 +336,100 @@ impl<'a> RegisterAttempts<'a> {
             started_at: Instant::now(),
             responded_at_ms: 0,
             may_be_applied: false,
+        }
+    }
+
+    async fn read(&mut self) -> Result<Option<RegisterValue>, RequestError> {
+        match self.execute(RegisterOperation::Read).await? {
+            RegisterOutcome::Found(found) => Ok(found),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    async fn write(
+        &mut self,
+        identity: ChangeIdentity,
+        expect: Option<Expectation>,
+        RegisterContents { value, expiry }: RegisterContents,
+    ) -> Result<RegisterVersion, RegisterError> {
+        self.expiry = expiry;
+        let update = |id, acked_before_us| {
+            RegisterOperation::RegisterUpdate(RegisterUpdate {
+                id,
+                acked_before_us,
+                expect: expect.clone(),
+                value: value.clone(),
+                expires_at_ms: None,
+                dependencies: Bytes::new(),
+            })
+        };
+        match self.change(identity, update).await? {
+            (_, RegisterOutcome::Applied(version)) => Ok(version),
+            (id, _) => Err(RegisterError::Unknown { id, reason: unexpected_outcome() }),
+        }
+    }
+
+    /// Sends the change that `operation` builds from its id and its [`RegisterUpdate::acked_before_us`]. Returns the id, and an
+    /// outcome that is no failure.
+    async fn change(
+        &mut self,
+        identity: ChangeIdentity,
+        operation: impl Fn(OperationId, u64) -> RegisterOperation,
+    ) -> Result<(OperationId, RegisterOutcome), RegisterError> {
+        let mut after_us = 0;
+        loop {
+            let (id, completed_before_us, issued) =
+                self.identify(identity, after_us).await.map_err(RegisterError::NotApplied)?;
+            let mut outcome = self.execute(operation(id, completed_before_us)).await;
+            // This node has executed a list as a read, but another node may already know a newer cluster version.
+            if matches!(outcome, Ok(RegisterOutcome::Found(_))) && self.may_be_applied {
+                match self.execute(RegisterOperation::Resolve(id)).await {
+                    Ok(RegisterOutcome::Cancelled) => {}
+                    resolved => outcome = resolved,
+                }
+            }
+            let reason = match (outcome, self.may_be_applied) {
+                (
+                    Ok(
+                        outcome @ (RegisterOutcome::Applied(_)
+                        | RegisterOutcome::Replied(..)
+                        | RegisterOutcome::Found(_)),
+                    ),
+                    _,
+                ) => {
+                    return Ok((id, outcome));
+                }
+                (Ok(RegisterOutcome::Mismatch(current)), _) => {
+                    return Err(RegisterError::Mismatch { current: current.map(|it| self.with_ttl(it)) });
+                }
+                (Err(error), false) => return Err(RegisterError::NotApplied(error)),
+                // This id can no longer be applied, and has had no effect.
+                (Ok(outcome @ RegisterOutcome::Cancelled), _)
+                | (Ok(outcome @ RegisterOutcome::Forgotten(_)), false) => {
+                    if let RegisterOutcome::Forgotten(until_us) = outcome {
+                        after_us = until_us;
+                    }
+                    let can_renew_id = match identity {
+                        ChangeIdentity::New => true,
+                        ChangeIdentity::Repeated(_) => false,
+                        ChangeIdentity::Keyed { .. } => outcome != RegisterOutcome::Cancelled,
+                    };
+                    if can_renew_id && self.has_time() {
+                        continue;
+                    }
+                    let reason = "the operation id can no longer be used: the operation was canceled, \
+                        failed its precondition, or expired";
+                    let error =
+                        ErrorResponse::unavailable(reason).with_hint("send the write as a new operation");
+                    return Err(RegisterError::NotApplied(error.into()));
+                }
+                (Ok(RegisterOutcome::Forgotten(_)), true) => ErrorResponse::unknown(FORGOTTEN_MESSAGE).into(),
+                (Err(error), true) => error,
+            };
+            if let Some(issued) = issued {
+                issued.mark_unresolved();
+            }
+            return Err(RegisterError::Unknown { id, reason });
         }
     }
 
@@ -417,12 +482,7 @@ impl<'a> RegisterAttempts<'a> {
             match self.send_with_retries(|_| Request::FirstId).await {
                 Ok(Response::FirstId(first)) => self.client.id_generator.initialize(first),
                 Ok(other) => return Err(unexpected_response(other)),
-                Err(error) if error.code() == ErrorCode::Unknown => {
-                    return Err(ErrorResponse::unavailable(error.message())
-                        .with_optional_hint(error.hint())
-                        .into());
-                }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into_unapplied()),
             }
         }
     }
@@ -498,7 +558,8 @@ impl<'a> RegisterAttempts<'a> {
             let attempt_timeout = attempt_timeout.min(self.time_left());
             let error = match &node {
                 Ok(node) => {
-                    match call_node(node, &request(to_timeout_ms(attempt_timeout)), attempt_timeout).await {
+                    let request = compat::for_node(request(to_timeout_ms(attempt_timeout)), &node.connection);
+                    match call_node(node, &request, attempt_timeout).await {
                         Ok(response) => return Ok(response),
                         Err(error) => error,
                     }

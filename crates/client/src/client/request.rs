@@ -1,4 +1,4 @@
-//! The builders of gets, puts and typed operations, and their results.
+//! The builders of gets and puts, and their results.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::{MaxStaleness, Staleness};
-use chinwag_protocol::typed::{Expiry, Ttl, TypedOp, TypedResult, TypedValue};
+use chinwag_protocol::typed::{Expiry, Ttl, TypedValue};
 use chinwag_protocol::wire::{
     CausalMetadata, Consistency, GetResponse, Mutation, PutRequest, PutResponse, Request, RequestOptions,
     Response, WireDot, WireSibling,
@@ -46,17 +46,6 @@ pub struct Put<'a> {
     context: Option<Context>,
     expiry: Option<Expiry>,
     idempotency_key: Option<u64>,
-    options: RequestOptions,
-    session: Option<&'a mut WireSessionToken>,
-}
-
-/// A builder for operations on a typed key, from [`Client::apply`]. Await it to send the request.
-#[derive(Debug)]
-#[must_use = "a request is sent when it is awaited"]
-pub struct Apply<'a> {
-    client: &'a Client,
-    key: Bytes,
-    operations: Vec<TypedOp>,
     options: RequestOptions,
     session: Option<&'a mut WireSessionToken>,
 }
@@ -190,19 +179,6 @@ impl PutResult {
     }
 }
 
-/// The result of [`Client::apply`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ApplyResult {
-    /// The result of each operation, in the order of the request.
-    pub replies: Vec<TypedResult>,
-    /// The first dot of the write.
-    pub dot: WireDot,
-    /// The names of the replicas, including fallbacks, that had stored the write when the coordinator
-    /// responded.
-    pub replicas: Vec<String>,
-}
-
 macro_rules! request_options {
     ($request:ident) => {
         impl<'a> $request<'a> {
@@ -248,7 +224,7 @@ macro_rules! request_options {
 }
 request_options!(Get);
 request_options!(Put);
-request_options!(Apply);
+pub(super) use request_options;
 
 impl<'a> Get<'a> {
     pub(super) fn new(client: &'a Client, key: Bytes) -> Self {
@@ -263,6 +239,10 @@ impl<'a> Get<'a> {
             entries: Vec::new(),
             session: None,
         }
+    }
+
+    pub(super) fn with_options(self, options: RequestOptions) -> Self {
+        Self { options, ..self }
     }
 
     /// If true, a read that would fail with [`ErrorCode::DependencyLost`] makes the cluster abandon the
@@ -362,12 +342,6 @@ impl<'a> Put<'a> {
     pub fn idempotency_key(mut self, key: u64) -> Self {
         self.idempotency_key = Some(key);
         self
-    }
-}
-
-impl<'a> Apply<'a> {
-    pub(super) fn new(client: &'a Client, key: Bytes, operations: Vec<TypedOp>) -> Self {
-        Self { client, key, operations, options: client.options(), session: None }
     }
 }
 
@@ -491,36 +465,7 @@ impl<'a> IntoFuture for Put<'a> {
     }
 }
 
-impl<'a> IntoFuture for Apply<'a> {
-    type Output = Result<ApplyResult, RequestError>;
-    type IntoFuture = ResponseFuture<'a, ApplyResult>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let timeout = self.coordinator_timeout();
-            let replicas = self.client.replicas(&self.key, &self.options).await;
-            let count = self.operations.len();
-            let request = PutRequest {
-                bucket: self.client.bucket.clone(),
-                key: self.key,
-                mutation: Mutation::Apply(self.operations),
-                options: self.options,
-                session: self.session.as_deref().cloned(),
-            };
-            match self.client.send_with_failover(replicas, Request::Put(request), timeout).await? {
-                Response::Put(PutResponse { dot, replicas, session, replies, .. })
-                    if replies.len() == count =>
-                {
-                    update_session_token(self.session, session);
-                    Ok(ApplyResult { replies, dot, replicas })
-                }
-                other => Err(unexpected_response(other)),
-            }
-        })
-    }
-}
-
-fn update_session_token(session: Option<&mut WireSessionToken>, sealed: Bytes) {
+pub(super) fn update_session_token(session: Option<&mut WireSessionToken>, sealed: Bytes) {
     if let Some(token) = session {
         token.sealed = sealed;
     }

@@ -117,7 +117,7 @@ impl Session {
         self.client.delete(key, context).in_session(Some(&mut self.token))
     }
 
-    /// Applies `operations` to the typed key `key` in this session, with the options and defaults of
+    /// Applies `operations` to `key` in this session, with the options and defaults of
     /// [`Client::apply`]. The request counts as a read and as a write. It waits for the session's dependencies,
     /// so that a removal observes the session's earlier adds at any consistency level.
     ///
@@ -129,6 +129,19 @@ impl Session {
         operations: impl IntoIterator<Item = TypedOp>,
     ) -> Apply<'_> {
         self.client.apply(key, operations).in_session(Some(&mut self.token))
+    }
+
+    /// Applies `operations` to the register `key` in this session, with the defaults of [`Client::apply_to_register`]. The request
+    /// counts as a read and as a write.
+    ///
+    /// # Errors
+    /// The errors of [`Client::apply_to_register`]. The list is not applied if the cluster rejects the token.
+    pub fn apply_to_register(
+        &mut self,
+        key: impl Into<Bytes>,
+        operations: impl IntoIterator<Item = TypedOp>,
+    ) -> RegisterChange<'_, Vec<TypedOp>> {
+        self.client.apply_to_register(key, operations).in_session(Some(&mut self.token))
     }
 
     /// Reads, merges and writes back `key` in this session, with the retries and defaults of

@@ -1,4 +1,4 @@
-//! Operations on the counters, sets and hashes of a typed bucket.
+//! Operations on counters, sets, hashes and expiry times, in typed and register buckets.
 
 use bytes::Bytes;
 use chinwag_protocol::typed::{Expiry, TypedError, TypedOp, TypedReply};
@@ -7,22 +7,22 @@ use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use super::{Apply, ApplyResult, Client, RequestError};
 
 impl Client {
-    /// Applies 1 to 1,024 `operations` to `key` in a typed bucket, in order and as one write.
+    /// Applies 1 to 1,024 `operations` to `key` in a typed or register bucket, in order and as one write.
     ///
-    /// Returns a builder with the options and defaults of [`Client::put`]. The coordinator first reads the key
-    /// at the request's consistency level. Each operation has its own result, and a failed operation does not
-    /// stop the others. The request is a write even if it leaves the value unchanged; use [`Client::get`] to
-    /// read a key.
+    /// Returns a builder with the options and defaults of [`Client::put`]. Each operation has its own result, and a failed
+    /// operation does not stop the others. A list of [reads](TypedOp::is_read) writes nothing.
     ///
-    /// The client never resends a request that may have been applied.
+    /// - In a typed bucket, the operations see the key as one coordinator has read it at the request's consistency level.
+    ///   The client never resends a request that may have been applied.
+    /// - In a register, the list is linearizable, whatever the level is. [`Client::apply_to_register`] has the details.
     ///
     /// # Errors
     /// - [`RequestError::Connect`] or [`ErrorCode::Unavailable`]: no node, or too few replicas, can be
     ///   reached. Nothing was changed.
     /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key is invalid, a value is too large, or the
     ///   number of operations is out of range. Nothing was changed.
-    /// - [`ErrorCode::WrongKind`]: the bucket is not typed, or an operation requires the bucket setting
-    ///   `loose_conditions`. Nothing was changed.
+    /// - [`ErrorCode::WrongKind`]: the bucket's kind or settings do not support an
+    ///   operation. Nothing was changed.
     /// - [`ErrorCode::Unknown`] or [`ErrorCode::Internal`]: the write may have been applied. A retry may
     ///   count an increment twice.
     ///
@@ -42,10 +42,10 @@ impl Client {
         Apply::new(self, key.into(), operations.into_iter().collect())
     }
 
-    /// Adds `by`, which may be negative, to the counter `key` in a typed bucket. A new counter starts at 0.
+    /// Adds `by`, which may be negative, to the counter `key` in a typed or register bucket. A new counter starts at 0.
     ///
-    /// Returns the new value as the coordinator knows it. Concurrent increments all count, but they may return
-    /// the same value, so the result is not a unique id.
+    /// Returns the new value. Concurrent increments all count. In a typed bucket they may return the same value, so only
+    /// a register's result is a unique id.
     ///
     /// # Errors
     /// The errors of [`Client::apply`]. If the operation itself fails, the value is unchanged, and the error is
@@ -128,7 +128,27 @@ impl Client {
         self.apply_one(key.into(), TypedOp::RemoveFields(fields.into_iter().map(Into::into).collect())).await
     }
 
-    /// Changes the expiry of `key` in a typed bucket. Returns false if the key does not exist.
+    /// Returns true if the set `key` has the member `name`, or if the hash `key` has that field.
+    ///
+    /// # Errors
+    /// The errors of [`Client::get`], and [`ErrorCode::WrongKind`] if the key holds a string or the bucket is not typed.
+    pub async fn contains(
+        &self,
+        key: impl Into<Bytes>,
+        name: impl Into<Bytes>,
+    ) -> Result<bool, RequestError> {
+        Ok(self.apply_one(key.into(), TypedOp::Contains(name.into())).await? == 1)
+    }
+
+    /// Returns the number of members of the set `key`, or of fields of the hash `key`. An absent key has none.
+    ///
+    /// # Errors
+    /// The errors of [`Client::contains`].
+    pub async fn count(&self, key: impl Into<Bytes>) -> Result<i64, RequestError> {
+        self.apply_one(key.into(), TypedOp::Count).await
+    }
+
+    /// Changes the expiry of `key` in a typed or register bucket. Returns false if the key does not exist.
     ///
     /// # Errors
     /// The errors of [`Client::apply`].
@@ -158,7 +178,7 @@ impl ApplyResult {
 impl From<TypedError> for RequestError {
     fn from(error: TypedError) -> Self {
         let code = match error {
-            TypedError::WrongType { .. } => ErrorCode::WrongKind,
+            TypedError::WrongType { .. } | TypedError::Unsupported => ErrorCode::WrongKind,
             _ => ErrorCode::Invalid,
         };
         ErrorResponse { code, message: error.to_string(), hint: error.hint().map(str::to_owned) }.into()

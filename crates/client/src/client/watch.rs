@@ -14,10 +14,11 @@ use chinwag_protocol::listing::{
 };
 use chinwag_protocol::wire::{ErrorResponse, Request, Response};
 use futures_util::StreamExt;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::cursor::{ChangeCursor, CursorError};
+use super::failover::RESEND_PAUSE;
 use super::update::Backoff;
 use super::{Client, KeyEntry, RequestError, to_timeout_ms, unexpected_response};
 use crate::ErrorCode;
@@ -56,6 +57,8 @@ pub struct Watch {
     client: Client,
     keys: KeySelector,
     cursor: ChangeCursor,
+    /// True from the batch that reports an outage until the next one.
+    is_disconnected: bool,
 }
 
 /// A batch of changes that a [`Watch`] reports.
@@ -72,6 +75,9 @@ pub struct ChangeBatch {
     pub entries: Vec<KeyEntry>,
     /// The position from which to resume once these changes are applied.
     pub cursor: ChangeCursor,
+    /// The reason why the watch is disconnected, if [`Watch::next`] reports an outage. Such a batch is empty. The next batch comes
+    /// as soon as the watch is connected again.
+    pub outage: Option<String>,
 }
 
 impl Client {
@@ -94,7 +100,7 @@ impl Client {
     /// # }
     /// ```
     pub fn watch(&self, keys: KeySelector) -> Watch {
-        Watch { client: self.clone(), keys, cursor: ChangeCursor::default() }
+        Watch { client: self.clone(), keys, cursor: ChangeCursor::default(), is_disconnected: false }
     }
 }
 
@@ -109,13 +115,27 @@ impl Watch {
     /// Waits for the next batch of changes, without a time limit. A batch may be empty if it is the first to have
     /// [caught up](ChangeBatch::is_caught_up), or a part of a listing. This method is cancel-safe.
     ///
+    /// The watch outlives an outage. If too few replicas respond for the client's timeout (5 s by default), one batch
+    /// [reports that](ChangeBatch::outage), and the watch keeps trying from its cursor.
+    ///
     /// # Errors
-    /// - [`ErrorCode::Invalid`]: the bucket does not exist, the key or prefix is invalid, the cursor belongs to
-    ///   other keys, or the consistency level exceeds the replication factor.
-    /// - Another [`RequestError`]: too few replicas responded for the duration of the client's timeout (5 s
-    ///   by default). No change is lost: call this method again.
+    /// An error that waiting cannot cure. For example, the code is [`ErrorCode::Invalid`] if the bucket does not exist, the key or
+    /// prefix is invalid, the cursor belongs to other keys, or the consistency level exceeds the replication factor.
     pub async fn next(&mut self) -> Result<ChangeBatch, RequestError> {
-        self.poll(Duration::MAX).await
+        loop {
+            match self.poll(if self.is_disconnected { Duration::ZERO } else { Duration::MAX }).await {
+                Err(error) if !error.is_retryable() => return Err(error),
+                Err(_) if self.is_disconnected => sleep(RESEND_PAUSE).await,
+                result => {
+                    self.is_disconnected = result.is_err();
+                    return Ok(result.unwrap_or_else(|error| ChangeBatch {
+                        outage: Some(error.to_string()),
+                        cursor: self.cursor.clone(),
+                        ..ChangeBatch::default()
+                    }));
+                }
+            }
+        }
     }
 
     /// Waits for the next batch of changes, and returns an empty batch if there is none within `timeout`. The
@@ -123,7 +143,8 @@ impl Watch {
     /// [says so](ChangeBatch::is_caught_up). This method is cancel-safe.
     ///
     /// # Errors
-    /// The errors of [`next`](Self::next).
+    /// The errors of [`next`](Self::next), and a [retryable](RequestError::is_retryable) error if too few replicas respond for the
+    /// client's timeout. No change is lost: call this method again.
     pub async fn poll(&mut self, timeout: Duration) -> Result<ChangeBatch, RequestError> {
         let started_at = Instant::now();
         let was_caught_up = self.cursor.is_caught_up;
@@ -199,13 +220,12 @@ impl Watch {
         if cursor.is_caught_up {
             cursor.epoch = epoch.max(cursor.epoch);
         }
-        Ok(ChangeBatch { is_reset, is_caught_up: cursor.is_caught_up, entries, cursor })
+        Ok(ChangeBatch { is_reset, is_caught_up: cursor.is_caught_up, entries, cursor, outage: None })
     }
 
     /// Returns the hash of the bucket and the keys. Fails if the cursor has another one.
     fn check_scope(&self) -> Result<u64, ErrorResponse> {
-        let scope =
-            xxh3_64(&cursor::encode(&(self.client.bucket.as_deref().unwrap_or("default"), &self.keys)));
+        let scope = xxh3_64(&cursor::encode(&(self.client.bucket_name(), &self.keys)));
         if self.cursor.scope.is_some_and(|other| other != scope) {
             return Err(ErrorResponse::invalid(
                 "the cursor belongs to a watch of another key, prefix or bucket",
@@ -216,7 +236,7 @@ impl Watch {
     }
 
     async fn read_logs(&self, timeout: Duration) -> Result<PollResponse, RequestError> {
-        let Self { client, keys, cursor } = self;
+        let Self { client, keys, cursor, .. } = self;
         let waits = cursor.is_caught_up && !timeout.is_zero();
         let wait_ms = if waits { to_timeout_ms(timeout.min(REQUEST_WAIT_MAX)) } else { 0 };
         let changes = ChangesRequest {

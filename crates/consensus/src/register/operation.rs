@@ -32,6 +32,17 @@ pub enum Expectation {
     Version(RegisterVersion),
 }
 
+impl Expectation {
+    /// Returns true if a register that has `current` meets the condition.
+    pub fn is_met_by(&self, current: Option<&RegisterValue>) -> bool {
+        match self {
+            Self::Absent => current.is_none(),
+            Self::Value(value) => current.is_some_and(|current| current.value == *value),
+            Self::Version(version) => current.is_some_and(|current| current.version == *version),
+        }
+    }
+}
+
 /// An operation on a register.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegisterOperation {
@@ -47,6 +58,42 @@ pub enum RegisterOperation {
     /// Deletes the value if its expiry time has passed. Unlike a read, this operation always runs a Paxos round,
     /// which also updates an acceptor that has missed a later change.
     Expire,
+    /// Applies a list of operations to the value that the proposer finds. A cluster whose version lacks such lists executes
+    /// a [read](Self::Read) instead.
+    Apply(RegisterList),
+}
+
+/// A change that the proposer computes from the register's state, as CASPaxos allows for any function.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisterList {
+    /// The id of the change. It must be the same in every retry.
+    pub id: OperationId,
+    /// See [`RegisterUpdate::acked_before_us`].
+    pub acked_before_us: u64,
+    /// The condition for applying any of the operations. `None` makes the list unconditional.
+    pub expect: Option<Expectation>,
+    /// The encoded operations, which are opaque to this crate. The driver [evaluates](super::ProposerDriver::evaluate) them.
+    pub operations: Bytes,
+}
+
+/// The effect of a [`RegisterList`] on one state of its register.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ListEffect {
+    /// `None` if the operations leave the register unchanged.
+    pub write: Option<RegisterWrite>,
+    /// The encoded replies, which are opaque to this crate.
+    pub replies: Bytes,
+}
+
+/// The new contents of a register. [`RegisterUpdate`] describes the fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RegisterWrite {
+    /// The new value, or `None` for a delete.
+    pub value: Option<Bytes>,
+    /// The expiry time in milliseconds since the Unix epoch.
+    pub expires_at_ms: Option<u64>,
+    /// The causal dependencies of the writer's session.
+    pub dependencies: Bytes,
 }
 
 /// A write, compare-and-set or delete.
@@ -85,7 +132,8 @@ impl RegisterUpdate {
 pub enum RegisterOutcome {
     /// The value that a read found, if any.
     Found(Option<RegisterValue>),
-    /// The change was applied with this version, by this attempt or an earlier one.
+    /// The change was applied with this version, by this attempt or an earlier one. For a list, the register no longer has
+    /// the replies.
     Applied(RegisterVersion),
     /// The condition did not hold, so the change was not applied and never will be. Holds the register's
     /// current value.
@@ -97,6 +145,19 @@ pub enum RegisterOutcome {
     /// its outcome. Neither this attempt nor a later one will apply it. Holds a time in microseconds: the
     /// register may have forgotten any change that was created up to that time.
     Forgotten(u64),
+    /// The list was evaluated, by this attempt or an earlier one. Holds the version that the list has written, if any, and the
+    /// [replies](ListEffect::replies).
+    Replied(Option<RegisterVersion>, Bytes),
+}
+
+impl RegisterOutcome {
+    /// Converts [`Replied`](Self::Replied) to the outcome of a change that has no replies.
+    pub(super) fn without_replies(self) -> Self {
+        match self {
+            Self::Replied(version, _) => version.map_or(Self::Cancelled, Self::Applied),
+            outcome => outcome,
+        }
+    }
 }
 
 /// Identifies one change across all its retries and coordinators. The text format includes check digits.

@@ -16,8 +16,8 @@ use chinwag_safety::without_rule;
 
 use super::prepared::{PreparedBallot, PreparedBallots};
 use super::{
-    AcceptorRequest, AcceptorResponse, GcWatermark, RegisterOperation, RegisterOutcome, RegisterState,
-    RegisterVersion,
+    AcceptorRequest, AcceptorResponse, GcWatermark, ListEffect, RegisterOperation, RegisterOutcome,
+    RegisterState, RegisterVersion,
 };
 use crate::{Ballot, Proposal, ProposalEvent};
 
@@ -83,6 +83,9 @@ pub trait ProposerDriver<K, A> {
     fn version_floor(&self, _key: &K) -> RegisterVersion {
         0
     }
+    /// Returns the effect on `state` of the [list](RegisterOperation::Apply) for which `responder` waits. Each round evaluates
+    /// the list again, and only the effect of a chosen round counts.
+    fn evaluate(&self, responder: &A, state: &RegisterState) -> ListEffect;
     /// Sends a request to all acceptors of a register. `call` is a unique number for this broadcast, and must
     /// be passed to [`Proposer::handle_response`] with each response.
     ///
@@ -320,7 +323,7 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
                 self.last_ballot.round = self.last_ballot.round.max(ballot.next().round);
                 let next_state = Arc::make_mut(&mut state);
                 next_state.start_above(driver.version_floor(&register.key));
-                register.apply(next_state, driver.wall_time_ms());
+                register.apply(next_state, driver);
                 let mut proposal = Proposal::resume(acceptors, ballot);
                 let accept = proposal.propose(state);
                 (proposal, accept)
@@ -468,11 +471,13 @@ impl<K, A> ActiveRegister<K, A> {
     /// Applies the first `BATCH_MAX` waiting operations to `state`, and records their tentative results.
     /// Operations wait in order of arrival, so the batch includes every operation that a failed round has
     /// proposed, and no tentative result from such a round survives.
-    fn apply(&mut self, state: &mut RegisterState, now_ms: Option<u64>) {
+    fn apply(&mut self, state: &mut RegisterState, driver: &impl ProposerDriver<K, A>) {
+        let now_ms = driver.wall_time_ms();
         for waiting in self.waiting.iter_mut().take(BATCH_MAX) {
             state.expire(now_ms);
-            let outcome = state.apply(&waiting.operation);
-            let is_applied = matches!(outcome, RegisterOutcome::Applied(_));
+            let outcome = state.apply(&waiting.operation, |state| driver.evaluate(&waiting.responder, state));
+            let is_applied =
+                matches!(outcome, RegisterOutcome::Applied(_) | RegisterOutcome::Replied(Some(_), _));
             without_rule!(SentMayBeApplied, let is_applied = false);
             waiting.may_be_applied |= is_applied;
             waiting.proposed = Some(match outcome {

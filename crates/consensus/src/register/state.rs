@@ -6,8 +6,8 @@ use chinwag_safety::without_rule;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Expectation, GcWatermark, OperationId, RegisterOperation, RegisterOutcome, RegisterUpdate, RegisterValue,
-    RegisterVersion,
+    Expectation, GcWatermark, ListEffect, OperationId, RegisterOperation, RegisterOutcome, RegisterUpdate,
+    RegisterValue, RegisterVersion, RegisterWrite,
 };
 
 /// The number of most recent outcomes that a register keeps, however old they are. It is small in tests, so
@@ -18,6 +18,8 @@ const RECENT_CHANGES_MIN: usize = if cfg!(test) { 2 } else { 16 };
 const RECENT_CHANGES_MAX: usize = 512;
 /// How long change outcomes are kept, in microseconds: twice a client's default timeout.
 const RETENTION_US: u64 = 10_000_000;
+/// The longest replies of a list that a register keeps, in bytes. Every round sends all recent outcomes to the acceptors.
+const KEPT_REPLY_BYTES_MAX: usize = 64;
 
 /// The replicated state of one register: its value, its version, and the outcomes of its recent changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,15 +35,48 @@ pub struct RegisterState {
     evicted_until_us: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct RecentChange {
     id: OperationId,
     /// The [`RegisterUpdate::acked_before_us`] that came with this change. The client has received the
     /// outcomes of its changes from before this time, so their entries are removed. If a late duplicate of
     /// such a change arrives, this field identifies it as old, and it is not applied.
     acked_before_us: u64,
-    /// The version that the change produced, or `None` if the change was not applied.
-    applied: Option<RegisterVersion>,
+    outcome: KeptOutcome,
+}
+
+/// The first two variants have the bytes of the `Option<RegisterVersion>` that release 0.4 stores.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum KeptOutcome {
+    NotApplied,
+    Applied(RegisterVersion),
+    Replied(Option<RegisterVersion>, Bytes),
+}
+
+impl KeptOutcome {
+    fn of(outcome: &RegisterOutcome) -> Self {
+        match outcome {
+            RegisterOutcome::Replied(version, replies) if replies.len() <= KEPT_REPLY_BYTES_MAX => {
+                Self::Replied(*version, replies.clone())
+            }
+            RegisterOutcome::Replied(Some(version), _) | RegisterOutcome::Applied(version) => {
+                Self::Applied(*version)
+            }
+            _ => Self::NotApplied,
+        }
+    }
+
+    fn to_outcome(&self) -> RegisterOutcome {
+        match self {
+            Self::NotApplied => RegisterOutcome::Cancelled,
+            Self::Applied(version) => RegisterOutcome::Applied(*version),
+            Self::Replied(version, replies) => RegisterOutcome::Replied(*version, replies.clone()),
+        }
+    }
+
+    const fn reply_bytes(&self) -> usize {
+        if let Self::Replied(_, replies) = self { replies.len() } else { 0 }
+    }
 }
 
 impl RegisterState {
@@ -98,63 +133,95 @@ impl RegisterState {
         }
     }
 
-    pub(super) fn dependencies(&self) -> Bytes {
+    /// Returns the [dependencies](RegisterUpdate::dependencies) that were stored with the last write.
+    pub fn dependencies(&self) -> Bytes {
         self.dependencies.clone()
     }
 
     /// Returns the approximate memory use in bytes.
     pub(super) fn memory_size(&self) -> usize {
         let bytes = self.value.as_ref().map_or(0, Bytes::len) + self.dependencies.len();
-        size_of::<Self>() + bytes + self.recent_changes.capacity() * size_of::<RecentChange>()
+        let replies: usize = self.recent_changes.iter().map(|it| it.outcome.reply_bytes()).sum();
+        size_of::<Self>() + bytes + replies + self.recent_changes.capacity() * size_of::<RecentChange>()
     }
 
     /// Applies an operation. The outcome may be reported to the client only after Paxos has chosen the
     /// resulting state, or a later state that builds on it.
-    pub(super) fn apply(&mut self, operation: &RegisterOperation) -> RegisterOutcome {
+    pub(super) fn apply(
+        &mut self,
+        operation: &RegisterOperation,
+        evaluate: impl FnOnce(&Self) -> ListEffect,
+    ) -> RegisterOutcome {
         match operation {
             RegisterOperation::Read | RegisterOperation::GarbageCollect | RegisterOperation::Expire => {
                 RegisterOutcome::Found(self.current())
             }
-            RegisterOperation::RegisterUpdate(change) => self.apply_change(change),
-            &RegisterOperation::Resolve(id) => self.previous_outcome(id, false).unwrap_or_else(|| {
-                self.record_outcome(RecentChange { id, acked_before_us: 0, applied: None });
-                RegisterOutcome::Cancelled
-            }),
+            RegisterOperation::RegisterUpdate(update) => {
+                let RegisterUpdate { id, acked_before_us, expect, value, expires_at_ms, dependencies } =
+                    update.clone();
+                let write = RegisterWrite { value, expires_at_ms, dependencies };
+                self.apply_once(id, acked_before_us, expect.as_ref(), |state| {
+                    RegisterOutcome::Applied(state.write(write))
+                })
+                .without_replies()
+            }
+            RegisterOperation::Apply(list) => {
+                self.apply_once(list.id, list.acked_before_us, list.expect.as_ref(), |state| {
+                    let ListEffect { write, replies } = evaluate(state);
+                    RegisterOutcome::Replied(write.map(|write| state.write(write)), replies)
+                })
+            }
+            &RegisterOperation::Resolve(id) => self.previous_outcome(id, false).map_or_else(
+                || {
+                    self.record_outcome(RecentChange {
+                        id,
+                        acked_before_us: 0,
+                        outcome: KeptOutcome::NotApplied,
+                    });
+                    RegisterOutcome::Cancelled
+                },
+                RegisterOutcome::without_replies,
+            ),
         }
     }
 
-    fn apply_change(&mut self, apply_change: &RegisterUpdate) -> RegisterOutcome {
-        let condition_holds = match &apply_change.expect {
-            None => true,
-            Some(Expectation::Absent) => self.is_absent(),
-            Some(Expectation::Value(value)) => self.value.as_ref() == Some(value),
-            Some(Expectation::Version(version)) => !self.is_absent() && self.version == *version,
-        };
-        let is_keyed = apply_change.acked_before_us == RegisterUpdate::KEYED;
-        match self.previous_outcome(apply_change.id, is_keyed) {
+    /// Calls `change` if the register meets `expect`, and if no earlier attempt has had an outcome.
+    fn apply_once(
+        &mut self,
+        id: OperationId,
+        acked_before_us: u64,
+        expect: Option<&Expectation>,
+        change: impl FnOnce(&mut Self) -> RegisterOutcome,
+    ) -> RegisterOutcome {
+        let condition_holds = expect.is_none_or(|expect| expect.is_met_by(self.current().as_ref()));
+        let is_keyed = acked_before_us == RegisterUpdate::KEYED;
+        match self.previous_outcome(id, is_keyed) {
             // An earlier attempt was not applied, so this one is not either. Report a mismatch if the
             // condition fails now. With an idempotency key, report a mismatch even if the condition holds by
             // now, because every attempt must get the first attempt's result.
-            Some(RegisterOutcome::Cancelled)
-                if !condition_holds || is_keyed && apply_change.expect.is_some() =>
-            {
+            Some(RegisterOutcome::Cancelled) if !condition_holds || is_keyed && expect.is_some() => {
                 return RegisterOutcome::Mismatch(self.current());
             }
             Some(outcome) => return outcome,
             None => {}
         }
-        if condition_holds {
-            self.version = self.version.saturating_add(1);
-            (self.value, self.dependencies) = (apply_change.value.clone(), apply_change.dependencies.clone());
-            self.expires_at_ms = apply_change.expires_at_ms.filter(|_| self.value.is_some());
-        }
-        let id = apply_change.id;
-        let applied = condition_holds.then_some(self.version);
-        without_rule!(RecordMismatch if !condition_holds, return RegisterOutcome::Mismatch(self.current()));
+        let outcome = if condition_holds { change(self) } else { RegisterOutcome::Mismatch(self.current()) };
+        without_rule!(RecordMismatch if !condition_holds, return outcome);
         let acked_before_us =
-            if is_keyed { RegisterUpdate::KEYED } else { apply_change.acked_before_us.min(id.created_at_us) };
-        self.record_outcome(RecentChange { id, acked_before_us, applied });
-        applied.map_or_else(|| RegisterOutcome::Mismatch(self.current()), RegisterOutcome::Applied)
+            if is_keyed { RegisterUpdate::KEYED } else { acked_before_us.min(id.created_at_us) };
+        self.record_outcome(RecentChange { id, acked_before_us, outcome: KeptOutcome::of(&outcome) });
+        outcome
+    }
+
+    /// Returns the new version.
+    fn write(
+        &mut self,
+        RegisterWrite { value, expires_at_ms, dependencies }: RegisterWrite,
+    ) -> RegisterVersion {
+        self.version = self.version.saturating_add(1);
+        self.expires_at_ms = expires_at_ms.filter(|_| value.is_some());
+        (self.value, self.dependencies) = (value, dependencies);
+        self.version
     }
 
     /// Returns the recorded outcome of the change `id`, or `Forgotten` if the register may have seen the
@@ -167,7 +234,7 @@ impl RegisterState {
         let known = self.recent_changes.iter().find(is_same_change);
         without_rule!(ApplyChangeOnce, let known = None);
         if let Some(known) = known {
-            return Some(known.applied.map_or(RegisterOutcome::Cancelled, RegisterOutcome::Applied));
+            return Some(known.outcome.to_outcome());
         }
         let is_acked = self.recent_changes.iter().any(|it| it.covers(id));
         let is_evicted = id.created_at_us <= self.evicted_until_us;
@@ -179,9 +246,9 @@ impl RegisterState {
     fn record_outcome(&mut self, new: RecentChange) {
         let all = &mut self.recent_changes;
         all.retain(|it| !new.covers(it.id));
+        let retained_from_us = new.id.created_at_us.saturating_sub(RETENTION_US);
         all.insert(all.partition_point(|it| it.id < new.id), new);
-        let old =
-            all.partition_point(|it| it.id.created_at_us < new.id.created_at_us.saturating_sub(RETENTION_US));
+        let old = all.partition_point(|it| it.id.created_at_us < retained_from_us);
         let evict_count = old.clamp(
             all.len().saturating_sub(RECENT_CHANGES_MAX),
             all.len().saturating_sub(RECENT_CHANGES_MIN),
@@ -216,30 +283,37 @@ mod tests {
         })
     }
 
+    fn apply(state: &mut RegisterState, operation: &RegisterOperation) -> RegisterOutcome {
+        state.apply(operation, |_| ListEffect::default())
+    }
+
     #[test]
     fn attempts_with_one_idempotency_key_are_one_change() {
         let mut state = RegisterState::default();
         for created_at_us in [100, 200, 50] {
             assert_eq!(
-                state.apply(&keyed(KEY, created_at_us, Expectation::Absent)),
+                apply(&mut state, &keyed(KEY, created_at_us, Expectation::Absent)),
                 RegisterOutcome::Applied(1)
             );
         }
         let resolve = RegisterOperation::Resolve(OperationId { created_at_us: 300, client: KEY });
-        assert_eq!(state.apply(&resolve), RegisterOutcome::Applied(1));
+        assert_eq!(apply(&mut state, &resolve), RegisterOutcome::Applied(1));
     }
 
     #[test]
     fn keyed_change_is_never_applied_after_mismatch_or_resolve() {
         let mut state = RegisterState::default();
-        assert_eq!(state.apply(&keyed(KEY, 100, Expectation::Version(1))), RegisterOutcome::Mismatch(None));
-        assert_eq!(state.apply(&keyed(KEY + 1, 150, Expectation::Absent)), RegisterOutcome::Applied(1));
         assert_eq!(
-            state.apply(&keyed(KEY, 200, Expectation::Version(1))),
+            apply(&mut state, &keyed(KEY, 100, Expectation::Version(1))),
+            RegisterOutcome::Mismatch(None)
+        );
+        assert_eq!(apply(&mut state, &keyed(KEY + 1, 150, Expectation::Absent)), RegisterOutcome::Applied(1));
+        assert_eq!(
+            apply(&mut state, &keyed(KEY, 200, Expectation::Version(1))),
             RegisterOutcome::Mismatch(state.current())
         );
-        state.apply(&RegisterOperation::Resolve(OperationId { created_at_us: 300, client: KEY + 2 }));
-        state.apply(&keyed(KEY + 2, 400, Expectation::Version(1)));
+        apply(&mut state, &RegisterOperation::Resolve(OperationId { created_at_us: 300, client: KEY + 2 }));
+        apply(&mut state, &keyed(KEY + 2, 400, Expectation::Version(1)));
         assert_eq!(state.version, 1);
     }
 
@@ -247,10 +321,10 @@ mod tests {
     fn keyed_attempt_older_than_eviction_horizon_is_not_applied() {
         let mut state = RegisterState::default();
         for key in 1..=RECENT_CHANGES_MIN as u64 + 1 {
-            state.apply(&keyed(key, 2 * key * RETENTION_US, Expectation::Version(9)));
+            apply(&mut state, &keyed(key, 2 * key * RETENTION_US, Expectation::Version(9)));
         }
         assert!(matches!(
-            state.apply(&keyed(1, RETENTION_US, Expectation::Absent)),
+            apply(&mut state, &keyed(1, RETENTION_US, Expectation::Absent)),
             RegisterOutcome::Forgotten(_)
         ));
     }

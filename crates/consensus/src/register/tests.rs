@@ -6,6 +6,7 @@ mod simulation;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_safety::SafetyRule;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -226,6 +227,65 @@ fn random_schedules_catch_these_faults() {
     };
     let missed: Vec<_> = rules.map(Fault::Without).into_iter().chain(shortcuts).filter(is_missed).collect();
     assert_eq!(missed, []);
+}
+
+/// Returns a list that is identified as a write of `client` would be.
+fn list(sim: &Simulation, client: u64) -> RegisterOperation {
+    let RegisterOperation::RegisterUpdate(RegisterUpdate { id, acked_before_us, .. }) =
+        sim.change(client, None, false)
+    else {
+        unreachable!("a change is an update")
+    };
+    RegisterOperation::Apply(RegisterList { id, acked_before_us, expect: None, operations: Bytes::new() })
+}
+
+#[test]
+fn list_that_another_proposer_has_completed_is_not_applied_again() {
+    for length in [1, 100] {
+        let mut sim = Simulation::new(None);
+        let start = "v".repeat(length);
+        let RegisterOperation::RegisterUpdate(write) = sim.change(0, None, false) else { unreachable!() };
+        sim.run(
+            0,
+            &[0, 1],
+            RegisterOperation::RegisterUpdate(RegisterUpdate { value: Some(start.clone().into()), ..write }),
+        );
+        // Only acceptor 0 accepts the list. A read through another proposer then completes the proposal.
+        let number = sim.begin(0, list(&sim, 1));
+        sim.advance(0, &[0]);
+        sim.time_out();
+        let applied =
+            RegisterValue { value: format!("{start}{number}").into(), version: 2, expires_at_ms: None };
+        assert_eq!(sim.read(1, &[0, 1]), Some(RegisterOutcome::Found(Some(applied.clone()))));
+
+        sim.retry(2, number, false);
+        sim.advance(2, &[1, 2]);
+        let expected = if length == 1 {
+            RegisterOutcome::Replied(Some(2), applied.value.clone())
+        } else {
+            RegisterOutcome::Applied(2)
+        };
+        assert_eq!(sim.history.calls[number].outcome, Some(expected));
+        assert_eq!(sim.read(1, &[1, 2]), Some(RegisterOutcome::Found(Some(applied))));
+    }
+}
+
+#[test]
+fn list_that_wrote_nothing_writes_nothing_when_it_is_repeated() {
+    let write = ListEffect {
+        write: Some(RegisterWrite { value: Some("v".into()), ..RegisterWrite::default() }),
+        replies: Bytes::new(),
+    };
+    let short = Bytes::from("no");
+    for (replies, repeated) in [
+        (short.clone(), RegisterOutcome::Replied(None, short)),
+        (vec![0; 100].into(), RegisterOutcome::Cancelled),
+    ] {
+        let (mut state, list) = (RegisterState::default(), list(&Simulation::new(None), 1));
+        state.apply(&list, |_| ListEffect { write: None, replies });
+        assert_eq!(state.apply(&list, |_| write.clone()), repeated);
+        assert_eq!(state.current(), None);
+    }
 }
 
 #[test]

@@ -167,11 +167,33 @@ impl WriteDocument {
     }
 }
 
-/// The result of an operation on a counter, a set or a hash.
+/// The result of an operation on one key.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct OperationDocument {
-    /// The new value of a counter, or a count.
-    pub result: i64,
+    /// Null for a read of a key that does not exist.
+    pub result: Option<OperationValue>,
+}
+
+/// The value that an operation returns.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(untagged)]
+pub enum OperationValue {
+    /// The new value of a counter, a count, or 1 or 0 for a condition.
+    Integer(i64),
+    /// The string that a read has found.
+    String(JsonBytes),
+}
+
+/// The result of one put of a batch.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum BatchWriteDocument {
+    Versions(WriteDocument),
+    Register {
+        key: JsonBytes,
+        /// The register's new version.
+        version: u64,
+    },
 }
 
 /// A batch of changes that a watch reports.

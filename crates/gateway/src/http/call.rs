@@ -143,6 +143,17 @@ impl ApiCall {
         kind.ok_or_else(|| Problem::new(Code::NoBucket, format!("bucket {bucket:?} does not exist")))
     }
 
+    /// Parses a header whose value came from an earlier response. A truncated value gets the same error as one
+    /// that was issued for something else, because the remedy is the same.
+    pub(crate) fn opaque_header<T: FromStr>(&self, name: &HeaderName) -> Result<Option<T>, Problem> {
+        let parsed = self.header::<String>(name)?.map(|it| it.parse()).transpose();
+        parsed.map_err(|_malformed| {
+            Problem::new(Code::Refused, format!("the header `{name}` is malformed")).with_hint(
+                "send the value exactly as an earlier response returned it, including the quotes around an ETag",
+            )
+        })
+    }
+
     /// Returns the length of the URL's query, in bytes.
     pub(crate) fn query_length(&self) -> usize {
         self.head.uri.query().map_or(0, str::len)

@@ -1,7 +1,5 @@
 //! Handlers for `GET`, `PUT` and `DELETE` of one key, for each kind of bucket.
 
-use std::fmt::Display;
-use std::io::Write as _;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -9,25 +7,20 @@ use axum_core::response::{IntoResponse, Response};
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::typed::{Expiry, Ttl};
-use chinwag_client::{
-    Client, Context, Expectation, GetResult, MaxStaleness, OperationId, RegisterError, RegisterVersion,
-    Session, TIMEOUT_DEFAULT, VersionedValue,
-};
+use chinwag_client::{Client, Context, GetResult, MaxStaleness, Session, TIMEOUT_DEFAULT, VersionedValue};
 use chinwag_protocol::stall::WriteScope;
-use hyper::http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use hyper::http::header::{CONTENT_TYPE, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Deserialize;
 
 use super::call::{ApiCall, HandlerResult};
-use super::idempotency::IdempotencyKey;
 use super::problem::{Code, Problem};
-use super::response::json;
+use super::register_change::{ChangeHeaders, DecidedChange, unsupported_header};
+use super::response::{EntityTag, json, set_header, with_etag};
 use crate::documents::{KeyDocument, remaining_ms};
 
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
-const OPERATION: HeaderName = HeaderName::from_static("chinwag-operation");
-const RETRY_AGE: HeaderName = HeaderName::from_static("chinwag-retry-age");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
 const SIBLING_COUNT: HeaderName = HeaderName::from_static("chinwag-sibling-count");
 const STALENESS_BOUND_MS: HeaderName = HeaderName::from_static("chinwag-staleness-bound-ms");
@@ -40,20 +33,6 @@ pub(crate) struct BucketClient {
     pub(crate) client: Client,
     pub(crate) session: Option<Box<Session>>,
     pub(crate) kind: BucketKind,
-}
-
-/// A register's version in quotes. A proxy that compresses a response marks its ETag as weak with `W/`, which
-/// is ignored.
-struct EntityTag(RegisterVersion);
-
-impl FromStr for EntityTag {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let text = text.strip_prefix("W/").unwrap_or(text);
-        let version = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')?.parse().ok());
-        version.map(Self).ok_or(())
-    }
 }
 
 /// A duration in whole seconds or milliseconds, in the format that the OpenAPI document specifies.
@@ -165,6 +144,22 @@ impl BucketClient {
         Ok(Self { session: session.transpose()?, client, kind })
     }
 
+    /// Like [`from_call`](Self::from_call), but also fails if the bucket's kind does not support `headers`. See
+    /// [`ChangeHeaders::send`] for `contents`.
+    pub(crate) async fn for_change(
+        call: &ApiCall,
+        headers: &ChangeHeaders,
+        contents: Option<&[u8]>,
+    ) -> Result<Self, Problem> {
+        match (Self::from_call(call).await, headers.register_header()) {
+            (Err(problem), Some(_)) => Err(headers.unknown_if_retried(call, problem, contents)),
+            (Ok(Self { kind, .. }), Some(header)) if !kind.has_registers() => {
+                Err(unsupported_header(call, kind, header))
+            }
+            (this, _) => this,
+        }
+    }
+
     pub(crate) fn with_session(&self, mut response: Response) -> Response {
         if let Some(session) = &self.session {
             set_header(&mut response, SESSION, session.token());
@@ -251,200 +246,59 @@ async fn read_register(call: &ApiCall, mut bucket_client: BucketClient, format: 
 
 /// Handles a put of the request's body, or a delete.
 pub(crate) async fn write(call: ApiCall, is_delete: bool) -> HandlerResult {
-    let expect = match (opaque_header(&call, &IF_MATCH)?, call.header::<String>(&IF_NONE_MATCH)?.as_deref()) {
-        (None, None) => None,
-        (Some(EntityTag(version)), None) => Some(Expectation::Version(version)),
-        (None, Some("*")) => Some(Expectation::Absent),
-        (Some(_), Some("*")) => {
-            return Err(Problem::new(Code::Refused, "If-Match and If-None-Match cannot be used together")
-                .with_hint(
-                    "send If-Match to replace a version, or `If-None-Match: *` to create the register",
-                ));
-        }
-        (_, Some(_)) => {
-            return Err(Problem::new(Code::Invalid, "If-None-Match must be `*` in a PUT or DELETE request"));
-        }
-    };
-    let context = opaque_header::<Context>(&call, &CONTEXT)?;
+    let headers = ChangeHeaders::from_call(&call)?;
+    let context = call.opaque_header::<Context>(&CONTEXT)?;
     let value = (!is_delete).then(|| call.body.clone());
     let expiry = call.query("ttl")?.map(|TtlParameter(expiry)| expiry);
-    let write =
-        WriteRequest { key: call.key()?, value, expiry, expect, retry: RetryIdentity::from_call(&call)? };
-    let mut bucket_client = match BucketClient::from_call(&call).await {
-        Err(problem) if write.register_header().is_some() => {
-            return Err(write.unknown_if_retried(&call, problem));
+    let key = call.key()?;
+    let mut bucket_client = BucketClient::for_change(&call, &headers, value.as_deref()).await?;
+    let kind = bucket_client.kind;
+    if kind.has_registers() {
+        if context.is_some() {
+            return Err(unsupported_header(&call, kind, "Chinwag-Context"));
         }
-        bucket_client => bucket_client?,
-    };
-    write.check_options(&call.bucket(), bucket_client.kind, context.is_some())?;
-    let response = if bucket_client.kind.has_registers() {
-        write.change_register(&call, &mut bucket_client).await?
-    } else {
-        call.reject_late_write(WriteScope::of_put(write.value.as_ref(), context.as_ref()))?;
-        let WriteRequest { key, value, retry, .. } = write;
-        let fingerprint = match retry {
-            RetryIdentity::Keyed { key, .. } => {
-                Some(key.of_put(bucket_client.kind, context.as_ref(), value.as_deref())?)
-            }
-            RetryIdentity::None | RetryIdentity::Operation(_) => None,
-        };
-        let put = match (&mut bucket_client.session, value) {
-            (Some(session), Some(value)) => session.put(key, value),
-            (Some(session), None) => session.delete(key, None),
-            (None, Some(value)) => bucket_client.client.put(key, value),
-            (None, None) => bucket_client.client.delete(key, None),
-        };
-        let put = if let Some(context) = context { put.context(context) } else { put };
-        let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
-        let put = if let Some(fingerprint) = fingerprint { put.idempotency_key(fingerprint) } else { put };
-        let result = put.await.map_err(Problem::from_write_error)?;
-        let mut response = with_context(StatusCode::NO_CONTENT.into_response(), &result.context);
-        if let Some(count) = result.sibling_count {
-            set_header(&mut response, SIBLING_COUNT, count);
-        }
-        response
-    };
-    Ok(bucket_client.with_session(response))
-}
-
-/// A put or a delete.
-struct WriteRequest {
-    key: Bytes,
-    /// `None` for a delete.
-    value: Option<Bytes>,
-    expiry: Option<Expiry>,
-    expect: Option<Expectation>,
-    retry: RetryIdentity,
-}
-
-impl WriteRequest {
-    /// Returns the name of a header of this request that only registers support.
-    fn register_header(&self) -> Option<&'static str> {
-        match (&self.expect, &self.retry) {
-            (Some(Expectation::Absent), _) => Some("If-None-Match"),
-            (Some(_), _) => Some("If-Match"),
-            (None, RetryIdentity::Operation(_)) => Some("Chinwag-Operation"),
-            (None, _) => None,
-        }
-    }
-
-    /// Fails if the request has an option that the bucket's kind does not support, or lacks a required one.
-    fn check_options(&self, bucket: &str, kind: BucketKind, has_context: bool) -> Result<(), Problem> {
-        let unsupported = if kind.has_registers() {
-            has_context.then_some("Chinwag-Context")
-        } else {
-            self.register_header()
-        };
-        if let Some(header) = unsupported {
-            let detail = format!("bucket {bucket:?} is of kind {kind}, which does not support {header}");
-            return Err(Problem::new(Code::WrongKind, detail));
-        }
-        if kind == BucketKind::Siblings && self.value.is_none() && !has_context {
-            let detail = "a delete in a siblings bucket requires a causal context";
-            return Err(Problem::new(Code::ContextRequired, detail));
-        }
-        Ok(())
-    }
-
-    async fn change_register(&self, call: &ApiCall, bucket_client: &mut BucketClient) -> HandlerResult {
-        call.reject_late_write(WriteScope::of_register_change(self.expect.as_ref()))
-            .map_err(|problem| self.unknown_if_retried(call, problem))?;
-        let key = self.key.clone();
-        let change = match (&mut bucket_client.session, self.value.clone()) {
+        let change = match (&mut bucket_client.session, value.clone()) {
             (Some(session), Some(value)) => session.write(key, value),
             (Some(session), None) => session.delete_register(key),
             (None, Some(value)) => bucket_client.client.write(key, value),
             (None, None) => bucket_client.client.delete_register(key),
         };
-        let change = match &self.retry {
-            RetryIdentity::None => change,
-            RetryIdentity::Operation(id) => change.repeating(*id),
-            RetryIdentity::Keyed { key, age } => change.idempotency_key(self.fingerprint(key), *age),
+        let change = change.expiry(expiry.unwrap_or(Expiry::Never));
+        let scope = WriteScope::of_register_change(headers.expect.as_ref());
+        let response = match headers.send(&call, scope, change, value.as_deref()).await? {
+            DecidedChange::Applied(version) => {
+                with_etag(StatusCode::NO_CONTENT.into_response(), value.map(|_| version))
+            }
+            DecidedChange::Mismatch(response) => response,
         };
-        let change = if let Some(expect) = self.expect.clone() { change.expecting(expect) } else { change };
-        match change.expiry(self.expiry.unwrap_or(Expiry::Never)).await {
-            Ok(version) => {
-                Ok(with_etag(StatusCode::NO_CONTENT.into_response(), self.value.is_some().then_some(version)))
-            }
-            Err(ref error @ RegisterError::Mismatch { ref current }) => Ok(with_etag(
-                Problem::new(Code::Mismatch, error.to_string()).into_response(),
-                current.as_ref().map(|it| it.version),
-            )),
-            // The operation id can no longer be applied, so a retry is pointless.
-            Err(RegisterError::NotApplied(error)) if matches!(self.retry, RetryIdentity::Operation(_)) => {
-                Err(Problem::from_error(Code::Refused, &error))
-            }
-            Err(RegisterError::NotApplied(error)) => {
-                Err(self.unknown_if_retried(call, Problem::from_read_error(error)))
-            }
-            Err(RegisterError::Unknown { id, reason }) => Err(Problem::unknown_outcome(id, reason.message())),
-        }
+        return Ok(bucket_client.with_session(response));
     }
-
-    /// Turns "unavailable" into "outcome unknown" if an earlier attempt at this change of a register may have
-    /// been applied.
-    fn unknown_if_retried(&self, call: &ApiCall, problem: Problem) -> Problem {
-        let id = match &self.retry {
-            _ if !problem.code.is_unavailable() => return problem,
-            RetryIdentity::None => return problem,
-            RetryIdentity::Operation(id) => *id,
-            RetryIdentity::Keyed { key, age } => {
-                let first_sent =
-                    call.gateway.settings.authorizer.now().saturating_sub(age.unwrap_or_default());
-                OperationId {
-                    created_at_us: first_sent.as_micros().try_into().unwrap_or(0),
-                    client: self.fingerprint(key),
-                }
-            }
-        };
-        Problem::unknown_outcome(id, problem.detail)
+    if kind == BucketKind::Siblings && is_delete && context.is_none() {
+        return Err(Problem::new(
+            Code::ContextRequired,
+            "a delete in a siblings bucket requires a causal context",
+        ));
     }
-
-    /// Returns the number by which a register recognizes this change.
-    fn fingerprint(&self, key: &IdempotencyKey) -> u64 {
-        let condition = match &self.expect {
-            None => Vec::new(),
-            Some(Expectation::Absent) => b"absent".to_vec(),
-            Some(Expectation::Version(version)) => format!("version {version}").into_bytes(),
-            Some(Expectation::Value(value)) => [b"value ", &value[..]].concat(),
-        };
-        key.fingerprint(&condition, self.value.as_deref())
+    call.reject_late_write(WriteScope::of_put(value.as_ref(), context.as_ref()))?;
+    let fingerprint = headers
+        .idempotency_key()
+        .map(|key| key.of_put(kind, context.as_ref(), value.as_deref()))
+        .transpose()?;
+    let put = match (&mut bucket_client.session, value) {
+        (Some(session), Some(value)) => session.put(key, value),
+        (Some(session), None) => session.delete(key, None),
+        (None, Some(value)) => bucket_client.client.put(key, value),
+        (None, None) => bucket_client.client.delete(key, None),
+    };
+    let put = if let Some(context) = context { put.context(context) } else { put };
+    let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
+    let put = if let Some(fingerprint) = fingerprint { put.idempotency_key(fingerprint) } else { put };
+    let result = put.await.map_err(Problem::from_write_error)?;
+    let mut response = with_context(StatusCode::NO_CONTENT.into_response(), &result.context);
+    if let Some(count) = result.sibling_count {
+        set_header(&mut response, SIBLING_COUNT, count);
     }
-}
-
-/// How a write identifies its earlier attempts.
-enum RetryIdentity {
-    None,
-    /// The `operation` of an earlier response.
-    Operation(OperationId),
-    /// An `Idempotency-Key`, and the time since the first attempt if the client knows of one. A proxy may
-    /// have made attempts that the client does not know of.
-    Keyed {
-        key: IdempotencyKey,
-        age: Option<Duration>,
-    },
-}
-
-impl RetryIdentity {
-    fn from_call(call: &ApiCall) -> Result<Self, Problem> {
-        let age = call.header::<u32>(&RETRY_AGE)?.map(|millis| Duration::from_millis(millis.into()));
-        Ok(match (IdempotencyKey::of(call)?, opaque_header(call, &OPERATION)?) {
-            (Some(key), _) => Self::Keyed { key, age },
-            (None, Some(id)) => Self::Operation(id),
-            (None, None) => Self::None,
-        })
-    }
-}
-
-/// Parses a header whose value came from an earlier response. A truncated value gets the same error as one
-/// that was issued for something else, because the remedy is the same.
-fn opaque_header<T: FromStr>(call: &ApiCall, name: &HeaderName) -> Result<Option<T>, Problem> {
-    let parsed = call.header::<String>(name)?.map(|it| it.parse()).transpose();
-    parsed.map_err(|_malformed| {
-        Problem::new(Code::Refused, format!("the header `{name}` is malformed")).with_hint(
-            "send the value exactly as an earlier response returned it, including the quotes around an ETag",
-        )
-    })
+    Ok(bucket_client.with_session(response))
 }
 
 /// Returns a response with one value, and with capacity for the headers that are added later.
@@ -461,19 +315,6 @@ fn no_value() -> Response {
     Problem::new(Code::NoValue, "key not found").into_response()
 }
 
-fn set_header(response: &mut Response, name: HeaderName, value: impl Display) {
-    let mut buffer = [0; 128];
-    let mut remaining = &mut buffer[..];
-    let value = match write!(remaining, "{value}").map(|()| remaining.len()) {
-        Ok(unused) => HeaderValue::from_bytes(&buffer[..buffer.len() - unused]),
-        Err(_longer) => value.to_string().try_into(),
-    };
-    let mut value = value.expect("the header value is printable ASCII");
-    // Few responses share this value, so keep it out of the HPACK table.
-    value.set_sensitive(true);
-    response.headers_mut().insert(name, value);
-}
-
 fn with_context(mut response: Response, context: &Context) -> Response {
     if !context.is_empty() {
         set_header(&mut response, CONTEXT, context);
@@ -484,13 +325,6 @@ fn with_context(mut response: Response, context: &Context) -> Response {
 fn with_ttl(mut response: Response, ttl: Option<Ttl>) -> Response {
     if let Some(ttl) = ttl {
         set_header(&mut response, TTL_MS, remaining_ms(ttl));
-    }
-    response
-}
-
-fn with_etag(mut response: Response, version: Option<RegisterVersion>) -> Response {
-    if let Some(version) = version {
-        set_header(&mut response, ETAG, format_args!("\"{version}\""));
     }
     response
 }

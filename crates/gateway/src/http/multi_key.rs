@@ -6,9 +6,11 @@ use std::time::Duration;
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::{Client, ContextError, CursorError, GetResult, KeySelector, PAGE_KEYS_MAX, Watch};
+use chinwag_client::typed::Expiry;
+use chinwag_client::{Client, ContextError, CursorError, KeySelector, MaxStaleness, PAGE_KEYS_MAX, Watch};
 use chinwag_protocol::auth::Permission;
 use chinwag_protocol::stall::WriteScope;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use hyper::http::HeaderName;
 use hyper::http::header::{ACCEPT, CONTENT_TYPE};
@@ -16,12 +18,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::call::{ApiCall, HandlerResult};
-use super::idempotency::IdempotencyKey;
-use super::keys::{DurationParameter, SESSION, client_for, max_staleness};
+use super::keys::{DurationParameter, SESSION, TtlParameter, client_for, max_staleness};
 use super::memory::{read_within_memory, reserve_for_watch};
 use super::problem::{Code, Problem};
+use super::register_change::{ChangeHeaders, DecidedChange, unsupported_header};
 use super::response::{JsonArray, json};
-use crate::documents::{ChangesDocument, JsonBytes, KeyDocument, WriteDocument};
+use crate::documents::{BatchWriteDocument, ChangesDocument, JsonBytes, KeyDocument, WriteDocument};
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -120,8 +122,11 @@ pub(crate) async fn list(call: ApiCall) -> HandlerResult {
 
 pub(crate) async fn get(call: ApiCall) -> HandlerResult {
     let keys = parse_batch(&call)?;
-    let (client, _kind) = sessionless_client(&call).await?;
-    let client = client.max_staleness(max_staleness(&call)?);
+    let (client, kind) = sessionless_client(&call).await?;
+    let max_staleness = max_staleness(&call)?;
+    // The node explains why a register has no maximum staleness.
+    let reads_registers = kind.has_registers() && !matches!(max_staleness, MaxStaleness::Bound(_));
+    let client = client.max_staleness(max_staleness);
     let keys = keys.into_iter().map(JsonBytes::into_bytes).collect::<Result<Vec<_>, _>>()?;
     let too_much = || {
         Problem::new(Code::TooMuch, "the batch response reached its size limit")
@@ -129,8 +134,20 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
     };
     // The first key waits for memory, so that every batch makes progress.
     let read_item = async |index: usize| {
-        let read = || client.get(keys[index].clone()).into_future();
-        let size = |result: &Result<GetResult, _>| result.as_ref().map_or(0, GetResult::value_bytes);
+        let key = &keys[index];
+        let read = || async {
+            if reads_registers {
+                let current = client.read(key.clone()).await?;
+                Ok((
+                    current.as_ref().map_or(0, |it| it.value.len()),
+                    KeyDocument::from_register(key.clone(), current),
+                ))
+            } else {
+                let found = client.get(key.clone()).await?;
+                Ok((found.value_bytes(), KeyDocument::from_get(key.clone(), found)))
+            }
+        };
+        let size = |result: &Result<(usize, _), _>| result.as_ref().map_or(0, |&(bytes, _)| bytes);
         let (result, memory) = if index == 0 {
             read_within_memory(&call.memory, read, size).await?
         } else {
@@ -145,10 +162,10 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
     let mut items = JsonArray::default();
     let mut memory = call.memory.charge(0);
     let mut has_space = true;
-    for key in &keys {
+    for _ in &keys {
         let result = if has_space { results.next().await } else { None };
         items.push(&match result.unwrap_or_else(|| Err(too_much())) {
-            Ok((value, _memory)) => Item::Done(KeyDocument::from_get(key.clone(), value)),
+            Ok(((_, document), _memory)) => Item::Done(document),
             Err(error) => {
                 has_space &= error.code != Code::TooMuch;
                 Item::Failed { error }
@@ -162,32 +179,50 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
 pub(crate) async fn put(call: ApiCall) -> HandlerResult {
     let puts = parse_batch(&call)?;
     let (client, kind) = sessionless_client(&call).await?;
-    let idempotency_key = IdempotencyKey::of(&call)?;
-    let prepare = |Put { key, value, context }| {
+    let headers = ChangeHeaders::from_call(&call)?;
+    if let Some(header) = headers.register_header() {
+        return Err(Problem::new(Code::Refused, format!("a batch does not support {header}")));
+    }
+    let expiry = call.query("ttl")?.map(|TtlParameter(expiry)| expiry);
+    let (call, headers) = (&call, &headers);
+    let prepare = |Put { key, value, context }| -> Result<BoxFuture<'_, _>, Problem> {
         let context = context.map(|it| it.parse()).transpose();
         let context =
             context.map_err(|error: ContextError| Problem::new(Code::Refused, error.to_string()))?;
         let (key, value) = (key.into_bytes()?, value.into_bytes()?);
+        if kind.has_registers() {
+            if context.is_some() {
+                return Err(unsupported_header(call, kind, "a context"));
+            }
+            let change = client.write(key.clone(), value.clone()).expiry(expiry.unwrap_or(Expiry::Never));
+            return Ok(Box::pin(async move {
+                match headers.send(call, WriteScope::Any, change, Some(&value)).await? {
+                    DecidedChange::Applied(version) => {
+                        Ok(BatchWriteDocument::Register { key: key.into(), version })
+                    }
+                    DecidedChange::Mismatch(_) => {
+                        Err(Problem::new(Code::Mismatch, "the register has rejected the write"))
+                    }
+                }
+            }));
+        }
         let mut put = client.put(key.clone(), value.clone());
-        if let Some(idempotency_key) = &idempotency_key {
+        if let Some(idempotency_key) = headers.idempotency_key() {
             put = put.idempotency_key(idempotency_key.of_put(kind, context.as_ref(), Some(&value))?);
         }
         let scope = WriteScope::of_put(Some(&value), context.as_ref());
-        if let Some(context) = context {
-            put = put.context(context);
-        }
-        let call = &call;
-        Ok((key, async move {
+        let put = if let Some(context) = context { put.context(context) } else { put };
+        let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
+        Ok(Box::pin(async move {
             call.reject_late_write(scope)?;
-            put.await.map_err(Problem::from_write_error)
+            let written = put.await.map_err(Problem::from_write_error)?;
+            Ok(BatchWriteDocument::Versions(WriteDocument::new(key, written)))
         }))
     };
-    let (keys, puts): (Vec<_>, Vec<_>) = puts.into_iter().map(prepare).collect::<Result<_, Problem>>()?;
+    let puts = puts.into_iter().map(prepare).collect::<Result<Vec<_>, _>>()?;
     let results: Vec<_> = stream::iter(puts).buffered(BATCH_PUT_CONCURRENCY).collect().await;
-    let items = keys.into_iter().zip(results).map(|(key, result)| match result {
-        Ok(written) => Item::Done(WriteDocument::new(key, written)),
-        Err(error) => Item::Failed { error },
-    });
+    let items =
+        results.into_iter().map(|result| result.map_or_else(|error| Item::Failed { error }, Item::Done));
     Ok(json(&Vec::from_iter(items)))
 }
 

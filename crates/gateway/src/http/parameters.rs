@@ -124,3 +124,17 @@ pub(crate) const PREFIX: Parameter = parameter(
     TEXT_SCHEMA,
     "Select only keys that begin with this prefix (arbitrary bytes, percent-encoded).",
 );
+pub(crate) const TTL: Parameter = parameter(
+    ParameterLocation::Query,
+    "ttl",
+    DURATION_OR_OFF_SCHEMA,
+    "The value's time to live, such as `30m`, or `off` for no expiry. The default is the bucket's.",
+);
+pub(crate) const RETRY_AGE: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Retry-Age",
+    r#"{"type": "integer", "minimum": 0, "maximum": 4294967295}"#,
+    "Milliseconds since the first attempt with this Idempotency-Key. A register remembers attempts \
+             only for a limited time. If it may have forgotten the first attempt, the retry is not applied, \
+             and fails with status 504.",
+);

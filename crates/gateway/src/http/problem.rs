@@ -93,7 +93,7 @@ define_codes! {
     WrongKind("wrong-kind", CONFLICT),
         "The bucket's kind does not support the operation or one of its headers.",
         "Use Chinwag-Context in a siblings bucket, If-Match in a register bucket, and POST in a typed \
-         bucket.";
+         or register bucket.";
     WrongType("wrong-type", CONFLICT),
         "The operation does not apply to the type of the key's value.",
         "Use another key, or delete this key first.";

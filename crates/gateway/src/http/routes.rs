@@ -13,15 +13,15 @@ use hyper::http::header::ALLOW;
 use super::call::{Access, ApiCall, HandlerFuture, HandlerResult, RequestSource};
 use super::parameters::{
     BUCKET, CONSISTENCY, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter,
-    ParameterLocation, STRICT, TEXT_SCHEMA, TIMEOUT, parameter,
+    ParameterLocation, RETRY_AGE, STRICT, TEXT_SCHEMA, TIMEOUT, TTL, parameter,
 };
 use super::problem::{Code, Problem};
 use super::response::json;
 use super::route::{Handler, MediaType, ResponseSpec, Route, json_of};
 use super::{admin, cluster, credentials, idempotency, inspect, multi_key, openapi};
 use crate::documents::{
-    BucketList, ChangesDocument, JsonBytes, KeyDocument, MemberList, RingDocument, StatusDocument,
-    WriteDocument,
+    BatchWriteDocument, BucketList, ChangesDocument, JsonBytes, KeyDocument, MemberList, RingDocument,
+    StatusDocument,
 };
 use crate::shared::state::GatewayState;
 
@@ -139,14 +139,14 @@ const BATCH_PUT: Route = Route {
     id: "batch_put",
     summary: "Write several keys (not atomically)",
     path: "/v1/buckets/{bucket}/batch/put",
-    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT, IDEMPOTENCY_KEY],
-    problems: &[Code::NoBucket, Code::NotIdempotent, Code::Refused, Code::Unavailable],
+    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT, IDEMPOTENCY_KEY, RETRY_AGE, TTL],
+    problems: &[Code::NoBucket, Code::WrongKind, Code::NotIdempotent, Code::Refused, Code::Unavailable],
     access: Access::Write,
     body: Some(json_of::<multi_key::Batch<multi_key::Put>>()),
     responses: &[ResponseSpec(
         200,
         "One result or error per key, in request order.",
-        &[json_of::<Vec<multi_key::Item<WriteDocument>>>()],
+        &[json_of::<Vec<multi_key::Item<BatchWriteDocument>>>()],
         &[],
     )],
     handler: |call| Box::pin(multi_key::put(call)),

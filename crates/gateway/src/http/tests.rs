@@ -200,7 +200,11 @@ async fn every_route_enforces_its_access_rule() {
             for method in [route.method, &route.method.replace("GET", "HEAD")] {
                 let line =
                     format!("{} {}", method, route.path.replace("{bucket}", "b").replace("{*key}", "k"));
-                let (status, _) = send_request(&gateway, &line, &header).await;
+                let body = if route.id.starts_with("apply") { r#"{"op": "increment"}"# } else { "" };
+                let line = if route.id.ends_with("_by_query") { format!("{line}?key=k") } else { line };
+                let headers =
+                    format!("{header}\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+                let (status, _) = request_from(&gateway, 1, &line, &headers, body).await;
                 assert_eq!(
                     if matches!(status, 401 | 403 | 405) { status } else { ALLOWED },
                     expected,

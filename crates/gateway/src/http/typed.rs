@@ -1,8 +1,15 @@
-//! The handler for `POST` to a key of a typed bucket.
+//! The handler for `POST` to a key of a typed or register bucket.
 
-use chinwag_client::typed::{TypedError, TypedOp, TypedReply};
+use bytes::Bytes;
+use chinwag_client::admin::BucketKind;
+use chinwag_client::typed::{
+    Comparison, ExpiryCondition, SetOptions, TypedError, TypedOp, TypedReply, TypedResult, TypedValue,
+    ValueType,
+};
+use chinwag_client::{ApplyResult, RequestError};
+use chinwag_protocol::auth::{AccessLevel, Permission};
+use chinwag_protocol::features::check_operations;
 use chinwag_protocol::stall::WriteScope;
-use hyper::http::header::{IF_MATCH, IF_NONE_MATCH};
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -12,11 +19,13 @@ use super::call::{ApiCall, HandlerResult};
 use super::idempotency;
 use super::keys::{BucketClient, TtlParameter};
 use super::problem::{Code, Problem};
-use super::response::json;
-use crate::documents::{HashFields, JsonBytes, OperationDocument};
+use super::register_change::{ChangeHeaders, DecidedChange};
+use super::response::{json, with_etag};
+use crate::documents::{HashFields, JsonBytes, OperationDocument, OperationValue};
 
 const IDEMPOTENT_ALTERNATIVE: &str = "remove the header. To count each event once, add its ID to a set and count \
-    the members, or keep the number in a register and write it with If-Match and Idempotency-Key";
+    the members, or increment a counter in a register bucket, which honors Idempotency-Key";
+const TTL_PATTERN: &str = "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$";
 
 /// One operation, or a list of operations that are applied in order and as one write.
 #[derive(Debug, JsonSchema)]
@@ -44,11 +53,42 @@ impl TypedRequest {
     }
 }
 
-/// An operation on a counter, a set or a hash.
+/// An operation on one key. Only a typed bucket has sets and hashes, and only a register can compare values.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum TypedOperation {
-    /// Adds to a counter, which starts at 0. The result is the new value, as the coordinator knows it.
+    /// Reads a string or a counter. The result is null if the key does not exist.
+    Get {},
+    /// Replaces the value with a string. The result is 1, or 0 if the condition does not hold. At most one condition is allowed.
+    Set {
+        value: JsonBytes,
+        /// The time to live, such as `30m`, or `off` for no expiry. The default is the bucket's.
+        #[serde(default)]
+        #[schemars(with = "Option<String>", regex(pattern = TTL_PATTERN))]
+        ttl: Option<TtlParameter>,
+        /// Whether an existing key keeps its expiry. `ttl` then applies only to a new key.
+        #[serde(default)]
+        keep_ttl: bool,
+        /// Writes only if the key exists (true), or only if it does not (false). A typed bucket needs the setting `loose_conditions`.
+        #[serde(default)]
+        if_exists: Option<bool>,
+        /// Writes only if the register has this value.
+        #[serde(default)]
+        if_value: Option<JsonBytes>,
+        /// Writes only if the register has another value, or none.
+        #[serde(default)]
+        unless_value: Option<JsonBytes>,
+    },
+    /// Deletes the key. The result is 1, or 0 if the key does not exist or the condition does not hold.
+    Delete {
+        /// Deletes only if the register has this value.
+        #[serde(default)]
+        if_value: Option<JsonBytes>,
+        /// Deletes only if the register has another value.
+        #[serde(default)]
+        unless_value: Option<JsonBytes>,
+    },
+    /// Adds to a counter, which starts at 0. The result is the new value.
     Increment {
         /// The amount, which may be negative. The default is 1.
         #[serde(default, deserialize_with = "whole_number", skip_serializing_if = "Option::is_none")]
@@ -66,12 +106,43 @@ pub(crate) enum TypedOperation {
     SetFields { fields: HashFields },
     /// Removes fields from a hash. The result is the number of fields that were present.
     RemoveFields { fields: Vec<JsonBytes> },
-    /// Changes the key's expiry. The result is 1, or 0 if the key does not exist.
+    /// Tests for a member of a set or a field of a hash. The result is 1 or 0.
+    Contains { member: JsonBytes },
+    /// Counts the members of a set or the fields of a hash.
+    Count {},
+    /// Changes the key's expiry. The result is 1, or 0 if the key does not exist or the condition does not hold.
     Expire {
         /// The time to live, such as `30m`, or `off` for no expiry.
-        #[schemars(with = "String", regex(pattern = "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$"))]
+        #[schemars(with = "String", regex(pattern = TTL_PATTERN))]
         ttl: TtlParameter,
+        #[serde(default)]
+        only_if: Option<ExpiryRule>,
     },
+}
+
+/// A condition for changing an expiry. In comparisons, no expiry is later than any time.
+#[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ExpiryRule {
+    /// The key has no expiry.
+    Persistent,
+    /// The key has an expiry.
+    Expiring,
+    /// The new expiry is later than the current one.
+    Later,
+    /// The new expiry is earlier than the current one.
+    Earlier,
+}
+
+impl From<ExpiryRule> for ExpiryCondition {
+    fn from(rule: ExpiryRule) -> Self {
+        match rule {
+            ExpiryRule::Persistent => Self::Persistent,
+            ExpiryRule::Expiring => Self::Expiring,
+            ExpiryRule::Later => Self::Later,
+            ExpiryRule::Earlier => Self::Earlier,
+        }
+    }
 }
 
 /// Reads an integer as JSON Schema defines it, which includes `5.0`.
@@ -91,6 +162,25 @@ impl TypedOperation {
         let all =
             |items: Vec<JsonBytes>| items.into_iter().map(JsonBytes::into_bytes).collect::<Result<_, _>>();
         Ok(match self {
+            Self::Get {} => TypedOp::Read,
+            Self::Set { value, ttl, keep_ttl, if_exists, if_value, unless_value } => {
+                let options = SetOptions {
+                    expiry: ttl.map(|TtlParameter(expiry)| expiry),
+                    keep_ttl,
+                    if_exists,
+                    get: false,
+                };
+                match comparison(if_value, unless_value)? {
+                    None => TypedOp::Set(value.into_bytes()?, options),
+                    Some(comparison) if if_exists.is_none() => {
+                        TypedOp::SetIf(comparison, value.into_bytes()?, options)
+                    }
+                    Some(_) => return Err(several_conditions()),
+                }
+            }
+            Self::Delete { if_value, unless_value } => {
+                comparison(if_value, unless_value)?.map_or(TypedOp::Delete, TypedOp::DeleteIf)
+            }
             Self::Increment { by, field } => TypedOp::Increment {
                 field: field.map(JsonBytes::into_bytes).transpose()?,
                 by: by.unwrap_or(1),
@@ -99,9 +189,30 @@ impl TypedOperation {
             Self::RemoveMembers { members } => TypedOp::RemoveMembers(all(members)?),
             Self::SetFields { fields } => TypedOp::SetFields(fields.decode()?),
             Self::RemoveFields { fields } => TypedOp::RemoveFields(all(fields)?),
-            Self::Expire { ttl: TtlParameter(expiry) } => TypedOp::Expire(expiry, Vec::new()),
+            Self::Contains { member } => TypedOp::Contains(member.into_bytes()?),
+            Self::Count {} => TypedOp::Count,
+            Self::Expire { ttl: TtlParameter(expiry), only_if } => {
+                TypedOp::Expire(expiry, Vec::from_iter(only_if.map(Into::into)))
+            }
         })
     }
+}
+
+fn comparison(
+    if_value: Option<JsonBytes>,
+    unless_value: Option<JsonBytes>,
+) -> Result<Option<Comparison>, Problem> {
+    match (if_value, unless_value) {
+        (None, None) => Ok(None),
+        (Some(value), None) => Ok(Some(Comparison::Equal(value.into_bytes()?))),
+        (None, Some(value)) => Ok(Some(Comparison::NotEqual(value.into_bytes()?))),
+        (Some(_), Some(_)) => Err(several_conditions()),
+    }
+}
+
+fn several_conditions() -> Problem {
+    Problem::new(Code::Refused, "an operation has several conditions")
+        .with_hint("send only one of `if_exists`, `if_value` and `unless_value`")
 }
 
 /// The result of one operation, or the results of a list of operations.
@@ -117,59 +228,99 @@ pub(crate) enum OperationResult {
 
 /// The result of one operation of a list.
 #[derive(Debug, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
+#[serde(untagged)]
 pub(crate) enum ListedResult {
-    /// The new value of a counter, or a count.
-    Result(i64),
-    /// The reason why the operation failed.
-    Error(String),
+    Done(OperationDocument),
+    Failed {
+        /// The reason why the operation failed.
+        error: String,
+        /// The code with which the operation would fail alone.
+        code: Code,
+    },
 }
 
-impl From<Result<TypedReply, TypedError>> for ListedResult {
-    fn from(reply: Result<TypedReply, TypedError>) -> Self {
-        match reply {
-            Ok(TypedReply::Integer(result)) => Self::Result(result),
-            Ok(_) => Self::Error("the reply is not an integer".to_owned()),
-            Err(error) => Self::Error(error.to_string()),
+/// Returns the result of one operation.
+fn document(result: TypedResult) -> Result<OperationDocument, Problem> {
+    let value = result.and_then(|reply| match reply {
+        TypedReply::Integer(integer) => Ok(Some(OperationValue::Integer(integer))),
+        TypedReply::Previous(None) | TypedReply::Value(None, _) => Ok(None),
+        TypedReply::Previous(Some(string)) | TypedReply::Value(Some(TypedValue::String(string)), _) => {
+            Ok(Some(OperationValue::String(string.into())))
         }
-    }
+        TypedReply::Value(Some(other), _) => {
+            Err(TypedError::WrongType { expected: ValueType::String, found: other.value_type() })
+        }
+    });
+    value.map(|result| OperationDocument { result }).map_err(|error| match error {
+        TypedError::WrongType { .. } | TypedError::NotAnInteger => {
+            Problem::new(Code::WrongType, error.to_string())
+        }
+        error => Problem::from_write_error(error.into()),
+    })
 }
 
-/// Applies the operations in the request's body. They are never resent.
+/// Applies the operations in the request's body.
 pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
-    idempotency::reject(&call, Some(IDEMPOTENT_ALTERNATIVE))?;
     let key = call.key()?;
-    for (header, name) in [(IF_MATCH, "If-Match"), (IF_NONE_MATCH, "If-None-Match")] {
-        if call.header_items(header).next().is_some() {
-            return Err(Problem::new(Code::WrongKind, format!("a typed operation does not support {name}"))
-                .with_hint("for a conditional write, use PUT in a register bucket"));
-        }
-    }
+    let headers = ChangeHeaders::from_call(&call)?;
     let (operations, is_list) = match TypedRequest::parse(call.json()?)? {
         TypedRequest::One(operation) => (vec![operation], false),
         TypedRequest::List(operations) => (operations, true),
     };
     let operations = operations.into_iter().map(TypedOperation::decode).collect::<Result<Vec<_>, _>>()?;
-    let has_increment = operations.iter().any(|operation| matches!(operation, TypedOp::Increment { .. }));
-    let mut bucket_client = BucketClient::from_call(&call).await?;
-    call.reject_late_write(WriteScope::Any)?;
-    let request = match &mut bucket_client.session {
-        Some(session) => session.apply(key, operations),
-        None => bucket_client.client.apply(key, operations),
-    };
-    let applied = request.await.map_err(|error| match Problem::from_write_error(error) {
-        problem if problem.code == Code::Unknown && has_increment => {
-            problem.with_hint("if you repeat the increment, it may count twice")
+    let is_read = operations.iter().all(TypedOp::is_read);
+    if !is_read {
+        call.principal.require("apply", Permission::SomeKeys(AccessLevel::Write, &call.bucket()))?;
+    }
+    let mut bucket_client = BucketClient::for_change(&call, &headers, Some(&call.body)).await?;
+    let kind = bucket_client.kind;
+    check_operations(&operations, &call.bucket(), kind, kind.is_typed())
+        .map_err(|error| Problem::from_write_error(error.into()))?;
+    let ApplyResult { mut replies, version, .. } = if kind.has_registers() {
+        let scope =
+            if is_read { WriteScope::Seen } else { WriteScope::of_register_list(headers.expect.as_ref()) };
+        let change = match &mut bucket_client.session {
+            Some(session) => session.apply_to_register(key, operations),
+            None => bucket_client.client.apply_to_register(key, operations),
+        };
+        match headers.send(&call, scope, change, Some(&call.body)).await? {
+            DecidedChange::Applied(applied) => applied,
+            DecidedChange::Mismatch(response) => return Ok(bucket_client.with_session(response)),
         }
-        problem => problem,
-    })?;
-    if is_list {
-        let results = applied.replies.into_iter().map(ListedResult::from).collect();
-        return Ok(bucket_client.with_session(json(&OperationResult::List { results })));
-    }
-    if let [Err(error @ (TypedError::WrongType { .. } | TypedError::NotAnInteger))] = applied.replies[..] {
-        return Err(Problem::new(Code::WrongType, error.to_string()));
-    }
-    let result = applied.integer().map_err(Problem::from_write_error)?;
-    Ok(bucket_client.with_session(json(&OperationResult::One(OperationDocument { result }))))
+    } else if is_read {
+        apply_to_typed(&mut bucket_client, key, operations).await.map_err(Problem::from_read_error)?
+    } else {
+        idempotency::reject(&call, Some(IDEMPOTENT_ALTERNATIVE))?;
+        call.reject_late_write(WriteScope::Any)?;
+        let has_increment = operations.iter().any(|operation| matches!(operation, TypedOp::Increment { .. }));
+        apply_to_typed(&mut bucket_client, key, operations).await.map_err(|error| {
+            match Problem::from_write_error(error) {
+                problem if problem.code == Code::Unknown && has_increment => {
+                    problem.with_hint("if you repeat the increment, it may count twice")
+                }
+                problem => problem,
+            }
+        })?
+    };
+    let result = if let Some(only) = replies.pop_if(|_| !is_list) {
+        OperationResult::One(document(only)?)
+    } else {
+        let failed = |problem: Problem| ListedResult::Failed { error: problem.detail, code: problem.code };
+        let results =
+            replies.into_iter().map(|reply| document(reply).map_or_else(failed, ListedResult::Done));
+        OperationResult::List { results: results.collect() }
+    };
+    Ok(bucket_client.with_session(with_etag(json(&result), version)))
+}
+
+async fn apply_to_typed(
+    BucketClient { client, session, .. }: &mut BucketClient,
+    key: Bytes,
+    operations: Vec<TypedOp>,
+) -> Result<ApplyResult, RequestError> {
+    let request = match session {
+        Some(session) => session.apply(key, operations),
+        None => client.apply(key, operations),
+    };
+    request.bucket_kind(BucketKind::Typed).await
 }

@@ -8,18 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::typed::{Expiry, SetOptions, Ttl, TypedOp, TypedReply};
-use chinwag_client::{
-    Client, ErrorResponse, Expectation, GetResult, MaxStaleness, RegisterError, RequestError,
-};
+use chinwag_client::typed::{Ttl, TypedError, TypedOp, TypedReply};
+use chinwag_client::{Client, ErrorResponse, MaxStaleness, RequestError};
+use chinwag_protocol::draft::StringDraft;
 use chinwag_protocol::stall::WriteScope;
 use tokio::time::{Instant, timeout_at};
 
 use super::databases::Database;
-use super::draft::Draft;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
 use super::login::Login;
-use super::operation::KeyOperation;
 use super::state::RespState;
 use crate::shared::backlog::InputAge;
 use crate::shared::limits::COMMAND_TIMEOUT;
@@ -64,6 +61,8 @@ pub(super) struct Backend {
     pub(super) command: &'static str,
     pub(super) age: InputAge,
     pub(super) deadline: Instant,
+    /// The client of a command whose keys the node [admits together](Self::admitted_together).
+    pub(super) group: Option<Arc<Client>>,
 }
 
 impl Backend {
@@ -77,7 +76,13 @@ impl Backend {
             let message = format!("the command could not be executed within {COMMAND_TIMEOUT:?}");
             return Err(CommandError::new(ErrorPrefix::TryAgain, message));
         }
-        Ok(self.login.client(self.database.kind).bucket(&self.database.bucket).with_timeout(timeout))
+        let client = self.group.as_deref().unwrap_or_else(|| self.login.client(self.database.kind));
+        Ok(client.bucket(&self.database.bucket).with_timeout(timeout))
+    }
+
+    /// Returns a backend whose requests an overloaded node rejects either all or not at all.
+    pub(super) fn admitted_together(&self) -> Self {
+        Self { group: Some(self.login.client(self.database.kind).new_group().into()), ..self.clone() }
     }
 
     pub(super) async fn before_deadline<F: IntoFuture>(&self, request: F) -> Result<F::Output, RequestError> {
@@ -87,7 +92,7 @@ impl Backend {
         })
     }
 
-    pub(super) async fn apply(&self, key: Bytes, operation: KeyOperation) -> OperationResult {
+    pub(super) async fn apply(&self, key: Bytes, operation: TypedOp) -> OperationResult {
         let mut results = self.apply_atomically(key, vec![operation]).await?;
         results.pop().ok_or_else(CommandError::unexpected_response)?
     }
@@ -96,16 +101,25 @@ impl Backend {
     pub(super) async fn apply_atomically(
         &self,
         key: Bytes,
-        operations: Vec<KeyOperation>,
+        operations: Vec<TypedOp>,
     ) -> CommandResult<Vec<OperationResult>> {
-        if !operations.iter().all(KeyOperation::is_read) {
+        let is_read = operations.iter().all(TypedOp::is_read);
+        if !is_read {
             self.reject_late_write()?;
         }
         let results = match self.database.kind {
-            // The future is large, and would otherwise be part of every command's future.
-            BucketKind::Register => Box::pin(self.apply_to_register(key, &operations)).await?,
             BucketKind::Lww => self.apply_to_lww(key, &operations).await?,
-            BucketKind::Typed | BucketKind::Siblings => self.apply_to_typed(key, operations).await?,
+            kind => {
+                let to_error = if is_read { CommandError::from_read_error } else { CommandError::from };
+                let applied = if kind.has_registers() {
+                    send!(self, |sender| sender.apply_to_register(key, operations)).map_err(to_error)??
+                } else {
+                    send!(self, |sender| sender.apply(key, operations).bucket_kind(kind))
+                        .flatten()
+                        .map_err(to_error)?
+                };
+                applied.replies.into_iter().map(|reply| Ok(reply?)).collect()
+            }
         };
         for result in &results {
             if let Ok(TypedReply::Value(value, _)) = result {
@@ -121,49 +135,16 @@ impl Backend {
         Ok(self.age.check(&self.gateway.stalls, WriteScope::Any)?)
     }
 
-    async fn apply_to_typed(
-        &self,
-        key: Bytes,
-        operations: Vec<KeyOperation>,
-    ) -> CommandResult<Vec<OperationResult>> {
-        let read_entries = match &operations[..] {
-            [KeyOperation::Plain(TypedOp::Read)] => Some(&[][..]),
-            [KeyOperation::ReadEntries(names)] => Some(&names[..]),
-            _ => None,
-        };
-        if let Some(names) = read_entries {
-            return Ok(vec![Ok(value_reply(self.get(key, names).await?))]);
-        }
-        let operations = operations.into_iter().map(|operation| match operation {
-            KeyOperation::Plain(operation) => Ok(operation),
-            KeyOperation::ReadEntries(_) => Ok(TypedOp::Read),
-            KeyOperation::If(..) | KeyOperation::Append(_) => Err(KeyOperation::unsupported()),
-        });
-        let operations: Vec<_> = operations.collect::<CommandResult<_>>()?;
-        let applied = send!(self, |sender| sender.apply(key, operations))??;
-        Ok(applied.replies.into_iter().map(|reply| Ok(reply?)).collect())
-    }
-
-    /// Reads a key. Unless `entries` is empty, a set or a hash is reduced to those members or fields.
-    async fn get(&self, key: Bytes, entries: &[Bytes]) -> CommandResult<GetResult> {
-        send!(self, |sender| sender.get(key).entries(entries.to_vec()))
-            .flatten()
-            .map_err(CommandError::from_read_error)
-    }
-
-    fn draft(&self, value: Option<Bytes>, ttl: Option<Ttl>) -> Draft {
-        Draft::new(value, ttl, self.database.default_expiry, self.gateway.settings.authorizer.now_ms())
+    fn draft(&self, value: Option<Bytes>, ttl: Option<Ttl>) -> StringDraft {
+        StringDraft::new(value, ttl, self.gateway.settings.authorizer.now_ms())
+            .with_default_expiry(self.database.default_expiry)
     }
 
     /// Sends only the last write, which replaces the others. A read before it only determines the replies, so a
     /// delete is sent even if that read has found nothing: another replica may have a value.
-    async fn apply_to_lww(
-        &self,
-        key: Bytes,
-        operations: &[KeyOperation],
-    ) -> CommandResult<Vec<OperationResult>> {
+    async fn apply_to_lww(&self, key: Bytes, operations: &[TypedOp]) -> CommandResult<Vec<OperationResult>> {
         let last_write = operations.iter().rfind(|operation| !operation.is_read());
-        let mut draft = if let [KeyOperation::Plain(TypedOp::Set(..)), ..] = operations {
+        let mut draft = if let [TypedOp::Set(..), ..] = operations {
             self.draft(None, None)
         } else {
             let max_staleness =
@@ -175,62 +156,18 @@ impl Backend {
             }
             self.draft(found.siblings.pop().map(|sibling| sibling.value), found.ttl)
         };
-        let results = operations.iter().map(|operation| draft.apply(operation)).collect();
+        let results = operations.iter().map(|operation| Ok(draft.apply(operation)?)).collect();
         match last_write {
             None => {}
-            Some(KeyOperation::Plain(TypedOp::Set(value, options))) => {
+            Some(TypedOp::Set(value, options)) => {
                 send!(self, |sender| match options.expiry {
                     Some(expiry) => sender.put(key, value.clone()).expiry(expiry),
                     None => sender.put(key, value.clone()),
                 })??;
             }
-            Some(KeyOperation::Plain(TypedOp::Delete)) => {
-                drop(send!(self, |sender| sender.delete(key, None))??)
-            }
-            Some(_) => return Err(KeyOperation::unsupported()),
+            Some(TypedOp::Delete) => drop(send!(self, |sender| sender.delete(key, None))??),
+            Some(_) => return Err(TypedError::Unsupported.into()),
         }
         Ok(results)
     }
-
-    /// Repeats a compare-and-set until no other write intervenes, or until the deadline.
-    async fn apply_to_register(
-        &self,
-        key: Bytes,
-        operations: &[KeyOperation],
-    ) -> CommandResult<Vec<OperationResult>> {
-        if let [KeyOperation::Plain(TypedOp::Set(value, options))] = operations
-            && *options == (SetOptions { expiry: options.expiry, ..SetOptions::default() })
-        {
-            send!(self, |sender| sender
-                .write(key, value.clone())
-                .expiry(options.expiry.unwrap_or(Expiry::Never)))??;
-            return Ok(vec![Ok(TypedReply::Integer(1))]);
-        }
-        let mut latest = send!(self, |sender| sender.read(key.clone()))
-            .flatten()
-            .map_err(CommandError::from_read_error)?;
-        loop {
-            let expected = latest.as_ref().map_or(Expectation::Absent, |it| Expectation::Version(it.version));
-            let (value, ttl) = latest.map(|it| (it.value, it.ttl)).unzip();
-            let mut draft = self.draft(value, ttl.flatten());
-            let results = operations.iter().map(|operation| draft.apply(operation)).collect();
-            if !draft.is_written {
-                return Ok(results);
-            }
-            let outcome = send!(self, |sender| match draft.value {
-                Some(value) => sender.cas(key.clone(), expected, value).expiry(draft.expiry),
-                None => sender.delete_register(key.clone()).expecting(expected),
-            })?;
-            match outcome {
-                Ok(_version) => return Ok(results),
-                Err(RegisterError::Mismatch { current }) => latest = current,
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-}
-
-fn value_reply(result: GetResult) -> TypedReply {
-    let ttl = result.ttl;
-    TypedReply::Value(result.into_value(), ttl)
 }

@@ -17,14 +17,13 @@ use std::collections::BTreeSet;
 pub(super) use arguments::{Arguments, ScanOptions};
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply, TypedValue};
-pub(super) use keys::{type_name, value_size};
+pub(super) use keys::type_name;
 pub(super) use server::{ConnectionCommand, REDIS_VERSION, SentinelQuery, hello_reply, time_reply};
 pub(super) use table::{CommandSpec, Translator};
 
 use super::backend::OperationResult;
 use super::error::{CommandError, CommandResult};
 use super::glob::Glob;
-use super::operation::KeyOperation;
 use super::reply::Reply;
 
 /// Converts the result of a command's only operation into the command's reply.
@@ -36,9 +35,9 @@ type FormatMany = fn(Vec<TypedReply>) -> CommandResult<Reply>;
 pub(super) enum DataCommand {
     /// A command whose reply depends only on its arguments.
     Constant(Reply),
-    Key(Bytes, KeyOperation, FormatOne),
+    Key(Bytes, TypedOp, FormatOne),
     /// Independent operations, which are either all reads or all writes of different keys.
-    Keys(Vec<(Bytes, KeyOperation)>, FormatMany),
+    Keys(Vec<(Bytes, TypedOp)>, FormatMany),
     Keyspace(KeyspaceCommand),
     /// A whole transaction on one key. It succeeds or fails as one request.
     Transaction(Vec<Self>),
@@ -58,7 +57,7 @@ pub(super) enum KeyspaceCommand {
 
 impl DataCommand {
     /// Returns the command's own operations with their keys. A transaction has none of its own.
-    pub(super) fn operations(&self) -> impl Iterator<Item = (&Bytes, &KeyOperation)> {
+    pub(super) fn operations(&self) -> impl Iterator<Item = (&Bytes, &TypedOp)> {
         let (one, many) = match self {
             Self::Key(key, operation, _) => (Some((key, operation)), &[][..]),
             Self::Keys(operations, _) => (None, &operations[..]),
@@ -92,14 +91,14 @@ impl DataCommand {
 
     fn new(
         key: Bytes,
-        operation: impl Into<KeyOperation>,
+        operation: TypedOp,
         format: impl FnOnce(OperationResult) -> CommandResult<Reply> + Send + 'static,
     ) -> Self {
-        Self::Key(key, operation.into(), Box::new(format))
+        Self::Key(key, operation, Box::new(format))
     }
 
     /// Returns a command that replies with the unchanged result of `operation`.
-    fn write(key: Bytes, operation: impl Into<KeyOperation>) -> Self {
+    fn write(key: Bytes, operation: TypedOp) -> Self {
         Self::new(key, operation, write_reply)
     }
 
@@ -119,7 +118,7 @@ impl DataCommand {
         expect: fn(TypedReply) -> CommandResult<T>,
         format: impl FnOnce(T) -> Reply + Send + 'static,
     ) -> Self {
-        Self::new(key, KeyOperation::ReadEntries(names), move |result| expect(result?).map(format))
+        Self::new(key, TypedOp::ReadEntries(names), move |result| expect(result?).map(format))
     }
 
     fn read_each(keys: Vec<Bytes>, format: FormatMany) -> Self {

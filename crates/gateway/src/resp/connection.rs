@@ -311,6 +311,7 @@ impl RespConnection {
             database,
             command: self.command,
             age: self.transport.backlog().age(),
+            group: None,
             deadline: self.transport.deadline(),
         })
     }

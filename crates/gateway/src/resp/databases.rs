@@ -7,6 +7,7 @@ use std::time::Duration;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::typed::Expiry;
 use chinwag_client::{Client, RequestError};
+use chinwag_protocol::features::BucketFeature;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
@@ -28,6 +29,30 @@ pub(super) struct Database {
     pub(super) has_loose_conditions: bool,
     /// The expiry of a write that sets none.
     pub(super) default_expiry: Expiry,
+}
+
+impl Database {
+    /// Returns `WRONGKIND`, with the reason and the remedy, unless the bucket has the `feature` that `command` needs.
+    pub(super) fn check_feature(&self, feature: BucketFeature, command: &str) -> CommandResult<()> {
+        let Self { number, bucket, kind, .. } = self;
+        if feature.is_offered_by(*kind, self.has_loose_conditions) {
+            return Ok(());
+        }
+        let needed = feature.kinds()[0];
+        // A typed bucket in place of a register bucket would only reject other commands.
+        let hint = if kind.has_registers() {
+            "keep sets and hashes in another database; an unused number up to 15 gets a typed bucket"
+                .to_owned()
+        } else {
+            format!(
+                "run `chinwag bucket create redis-{number}-{needed} --kind {needed} --db {number} --move-db`. \
+                 Database {number} is then empty{}, and its present keys remain in bucket `{bucket}`",
+                if kind.is_typed() { " and has no sets or hashes" } else { "" }
+            )
+        };
+        let message = feature.explain_absence(&command.to_ascii_uppercase(), bucket, *kind);
+        Err(CommandError::new(ErrorPrefix::WrongKind, message).with_hint(&*hint))
+    }
 }
 
 #[derive(Debug, Default)]

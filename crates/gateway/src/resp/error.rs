@@ -169,6 +169,7 @@ impl From<TypedError> for CommandError {
     fn from(error: TypedError) -> Self {
         match error {
             TypedError::WrongType { .. } => Self::wrong_type(),
+            TypedError::Unsupported => Self::new(ErrorPrefix::WrongKind, error),
             TypedError::NotAnInteger => Self::invalid("value is not an integer or out of range"),
             TypedError::Overflow => Self::invalid("increment or decrement would overflow"),
             TypedError::TooManyElements { .. } | TypedError::TooMuchExpired | TypedError::TooLarge { .. } => {

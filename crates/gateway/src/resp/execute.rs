@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use chinwag_client::typed::TypedOp;
+use chinwag_client::typed::{TypedError, TypedOp};
 use chinwag_protocol::memory::MemoryCharge;
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -12,7 +12,6 @@ use super::backend::{Backend, OperationResult};
 use super::commands::DataCommand;
 use super::error::{CommandError, CommandResult};
 use super::multi_key::{apply_each, charge, combine, concurrency};
-use super::operation::KeyOperation;
 use super::reply::Reply;
 use crate::shared::limits::COMMAND_TIMEOUT;
 
@@ -49,7 +48,7 @@ pub(super) async fn execute(
     if memory.try_set(reply.size()) { Ok(reply) } else { Err(quota_error(is_write)) }
 }
 
-fn group_by_key(commands: &[DataCommand]) -> Vec<(Bytes, Vec<KeyOperation>)> {
+fn group_by_key(commands: &[DataCommand]) -> Vec<(Bytes, Vec<TypedOp>)> {
     let mut by_key = BTreeMap::<_, Vec<_>>::new();
     for (key, operation) in commands.iter().flat_map(DataCommand::operations) {
         by_key.entry(key.clone()).or_default().push(operation.clone());
@@ -61,7 +60,7 @@ fn group_by_key(commands: &[DataCommand]) -> Vec<(Bytes, Vec<KeyOperation>)> {
 /// progress renews the deadline.
 async fn apply_by_key(
     mut backend: Backend,
-    by_key: Vec<(Bytes, Vec<KeyOperation>)>,
+    by_key: Vec<(Bytes, Vec<TypedOp>)>,
     memory: &mut MemoryCharge,
 ) -> KeyResults {
     let mut all_results = KeyResults::new();
@@ -86,10 +85,10 @@ async fn apply_by_key(
 async fn apply_to_key(
     backend: &Backend,
     key: &Bytes,
-    operations: &[KeyOperation],
+    operations: &[TypedOp],
 ) -> CommandResult<Vec<OperationResult>> {
-    if operations.len() > 1 && operations.iter().all(KeyOperation::is_read) {
-        return backend.apply_atomically(key.clone(), vec![TypedOp::Read.into()]).await;
+    if operations.len() > 1 && operations.iter().all(TypedOp::is_read) {
+        return backend.apply_atomically(key.clone(), vec![TypedOp::Read]).await;
     }
     backend.apply_atomically(key.clone(), operations.to_vec()).await
 }
@@ -114,7 +113,7 @@ fn format_replies(
                 format(combine(operations.iter().map(|(key, _)| next_result(key)).collect(), is_write)?)?
             }
             DataCommand::Keyspace(_) | DataCommand::Transaction(_) | DataCommand::TransactionPart(_) => {
-                return Err(KeyOperation::unsupported());
+                return Err(TypedError::Unsupported.into());
             }
         };
         if memory.try_add(reply.size()) { Ok(reply) } else { Err(quota_error(is_write)) }

@@ -1,14 +1,12 @@
 //! Applies independent operations to several keys, within the client's memory quota.
 
 use bytes::Bytes;
-use chinwag_client::typed::TypedReply;
+use chinwag_client::typed::{TypedOp, TypedReply};
 use chinwag_protocol::memory::MemoryCharge;
 use futures_util::{StreamExt, stream};
 
 use super::backend::{Backend, OperationResult};
-use super::commands::value_size;
 use super::error::{CommandError, CommandResult, ErrorPrefix};
-use super::operation::KeyOperation;
 
 /// The maximum number of requests in flight for one command with several keys.
 const KEY_CONCURRENCY: usize = 32;
@@ -16,10 +14,12 @@ const KEY_CONCURRENCY: usize = 32;
 /// Applies each operation to its key. If only some of the writes succeed, the error is `UNKNOWN`.
 pub(super) async fn apply_each(
     backend: &Backend,
-    operations: Vec<(Bytes, KeyOperation)>,
+    operations: Vec<(Bytes, TypedOp)>,
     memory: &mut MemoryCharge,
 ) -> CommandResult<Vec<TypedReply>> {
     let is_write = operations.iter().any(|(_, operation)| !operation.is_read());
+    let group = (operations.len() > 1).then(|| Box::new(backend.admitted_together()));
+    let backend = group.as_deref().unwrap_or(backend);
     let mut results = stream::iter(operations)
         .map(|(key, operation)| backend.apply(key, operation))
         .buffered(concurrency(backend));
@@ -51,7 +51,7 @@ pub(super) fn combine(results: Vec<OperationResult>, is_write: bool) -> CommandR
 
 pub(super) fn charge(reply: TypedReply, memory: &mut MemoryCharge) -> OperationResult {
     match &reply {
-        TypedReply::Value(Some(value), _) if !memory.try_add(value_size(value)) => {
+        TypedReply::Value(Some(value), _) if !memory.try_add(value.memory_size()) => {
             Err(CommandError::memory_quota())
         }
         _ => Ok(reply),

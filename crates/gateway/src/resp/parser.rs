@@ -5,6 +5,7 @@
 use std::mem;
 
 use bytes::{Buf, Bytes, BytesMut};
+use chinwag_protocol::typed::parse_integer;
 
 /// The memory that a word occupies in addition to its bytes.
 const WORD_OVERHEAD: usize = 32;
@@ -144,14 +145,6 @@ fn parse_header(input: &[u8]) -> Result<Option<(usize, usize)>, ProtocolError> {
     let number = input[1..end].strip_suffix(b"\r").and_then(parse_integer);
     let length = number.and_then(|number| number.try_into().ok()).ok_or(ProtocolError::InvalidLength)?;
     Ok(Some((length, end + 1)))
-}
-
-/// Parses a decimal integer in the only form that Redis accepts: without spaces, `+` or leading zeros.
-pub(super) fn parse_integer(text: &[u8]) -> Option<i64> {
-    match text {
-        b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => str::from_utf8(text).ok()?.parse().ok(),
-        _ => None,
-    }
 }
 
 /// Splits the first word from an inline command, and resolves the word's quotes and escapes.

@@ -12,6 +12,7 @@ use chinwag_client::typed::{Expiry, TypedReply};
 use chinwag_client::{Consistency, RequestError};
 use chinwag_history::history::{Operation, OperationOutcome, RecordedDot};
 use chinwag_node::{Bucket, buckets};
+use chinwag_protocol::codec;
 use chinwag_protocol::register::{RegisterOperation, RegisterOutcome, RegisterRequest, RegisterUpdate};
 use chinwag_protocol::wire::{Mutation, PutRequest, Request, Response};
 use ring::digest::{SHA256, digest};
@@ -110,6 +111,15 @@ impl AttemptLog {
                     None,
                 )
             }
+            Request::Register(RegisterRequest { operation: RegisterOperation::Apply(list), .. }) => {
+                has_model = false;
+                let first = codec::decode::<Vec<_>>(&list.operations).ok()?.into_iter().next()?;
+                (
+                    KeyOperation::Typed(first),
+                    (list.acked_before_us == RegisterUpdate::KEYED).then_some(list.id.client),
+                    None,
+                )
+            }
             Request::Get { .. }
             | Request::Register(RegisterRequest { operation: RegisterOperation::Read, .. }) => {
                 (KeyOperation::Get, None, None)
@@ -152,8 +162,12 @@ impl AttemptLog {
                 RegisterOutcome::Found(found) => {
                     record.set_register(found.as_ref().map(|it| (it.version, &it.value)))
                 }
-                RegisterOutcome::Applied(version) => record.set_register_version(*version),
-                RegisterOutcome::Mismatch(_) | RegisterOutcome::Cancelled => {
+                RegisterOutcome::Applied(version) | RegisterOutcome::Replied(Some(version), _) => {
+                    record.set_register_version(*version)
+                }
+                RegisterOutcome::Mismatch(_)
+                | RegisterOutcome::Cancelled
+                | RegisterOutcome::Replied(None, _) => {
                     record.set_failure(&FailureCode::Mismatch.because("the condition did not hold"))
                 }
                 RegisterOutcome::Forgotten(_) => {}

@@ -272,9 +272,12 @@ pub(crate) fn typed_request(key: &str, operation: &TypedOp) -> String {
         ),
         TypedOp::RemoveFields(fields) => format!("delete {key} field={}", words(fields)),
         TypedOp::Expire(..) | TypedOp::GetExpire(_) => format!("expire {key}"),
-        TypedOp::Set(new, _) => format!("put {key} {}", value(new)),
-        TypedOp::Delete | TypedOp::GetDelete => format!("delete {key}"),
-        TypedOp::Read => format!("get {key}"),
+        TypedOp::Set(new, _) | TypedOp::SetIf(_, new, _) => format!("put {key} {}", value(new)),
+        TypedOp::Append(suffix) => format!("append {key} {}", value(suffix)),
+        TypedOp::Delete | TypedOp::DeleteIf(_) | TypedOp::GetDelete => format!("delete {key}"),
+        TypedOp::Read | TypedOp::ReadEntries(_) | TypedOp::Contains(_) | TypedOp::Count => {
+            format!("get {key}")
+        }
     }
 }
 
@@ -288,7 +291,7 @@ pub(crate) fn client_response(response: &Response) -> String {
         Response::Register(response) => match &response.outcome {
             RegisterOutcome::Found(Some(found)) => value(&found.value),
             RegisterOutcome::Found(None) => "no value".to_owned(),
-            RegisterOutcome::Applied(_) => "ok".to_owned(),
+            RegisterOutcome::Applied(_) | RegisterOutcome::Replied(..) => "ok".to_owned(),
             RegisterOutcome::Mismatch(_) => "mismatch".to_owned(),
             RegisterOutcome::Cancelled | RegisterOutcome::Forgotten(_) => "error".to_owned(),
         },

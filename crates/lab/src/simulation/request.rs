@@ -140,7 +140,7 @@ impl KeyRequest {
         };
         let applied = request.trace(self.record.operation.id).await?;
         let count = applied.integer()?;
-        self.record.set_written(applied.dot, None, applied.replicas);
+        self.record.set_written(applied.dot.unwrap_or_default(), None, applied.replicas);
         self.record.set_changed_members(count);
         Ok(match (operation, count) {
             (TypedOp::Increment { field, .. }, value) => Reply::Values {

@@ -27,7 +27,6 @@ use super::outcomes::{RequestOutcomes, Responder};
 use super::put::ValidatedPut;
 use crate::background::TIMER_RESOLUTION;
 use crate::gate::Deadline;
-use crate::typed;
 
 /// The pause of a key, for each KiB of its state. All replicas together work on a write for about a
 /// sixth of this time.
@@ -166,7 +165,7 @@ impl WaitingPut {
     }
 
     fn name_count(&self) -> usize {
-        operations(&self.put).iter().map(|operation| typed::name_count(operation).max(1)).sum()
+        operations(&self.put).iter().map(|operation| operation.name_count().max(1)).sum()
     }
 
     /// Returns true if one write can stand for this one and for `other`. Neither loses more than 1/32 of its time.

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 const LISTED_RUNS_MAX: usize = 4;
 
 /// A session's unsealed state while this node coordinates one of its requests.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ActiveSession {
     pub(super) guarantees: Guarantees,
     pub(super) state: SessionState,
@@ -159,7 +159,7 @@ impl ActiveSession {
     }
 
     /// Returns true if the session stores dependencies with its writes and inherits those of other writes.
-    pub(super) fn has_dependencies(&self) -> bool {
+    pub(crate) fn has_dependencies(&self) -> bool {
         self.guarantees.contains(Guarantees::MONOTONIC_WRITES)
             || self.guarantees.contains(Guarantees::WRITES_FOLLOW_READS)
     }

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_protocol::typed::{NAMES_MAX, OPERATIONS_MAX, SetOptions, TypedOp};
+use chinwag_protocol::features::check_operations;
+use chinwag_protocol::typed::{SetOptions, TypedOp};
 use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, RequestOptions};
 use chinwag_safety::without_rule;
 use chinwag_storage::{Dependencies, KeyState};
@@ -45,32 +46,10 @@ impl Coordinator {
         operations: &[TypedOp],
     ) -> Result<(), ErrorResponse> {
         let bucket = &location.bucket;
-        if !bucket.kind.is_typed() {
-            return Err(ErrorResponse::wrong_kind(format!(
-                "this operation requires a bucket of kind typed, but bucket {:?} is of kind {}",
-                bucket.name, bucket.kind
-            ))
-            .with_hint("create a typed bucket with `chinwag bucket create NAME --kind typed`"));
-        }
-        if !(1..=OPERATIONS_MAX).contains(&operations.len()) {
-            return Err(ErrorResponse::invalid(format!(
-                "a request must have from 1 to {OPERATIONS_MAX} operations, but has {}",
-                operations.len()
-            )));
-        }
-        let names: usize = operations.iter().map(typed::name_count).sum();
-        if names > NAMES_MAX {
-            return Err(ErrorResponse::invalid(format!(
-                "the request has {names} members or fields, which exceeds the limit of {NAMES_MAX}"
-            )));
-        }
-        if !bucket.loose_conditions && operations.iter().any(TypedOp::needs_loose_conditions) {
-            return Err(ErrorResponse::wrong_kind(format!(
-                "bucket {:?} does not allow conditional writes, because the bucket cannot check a \
-                 condition atomically",
-                bucket.name
-            ))
-            .with_hint("use a bucket of kind register, or enable the bucket setting `loose_conditions`"));
+        check_operations(operations, &bucket.name, bucket.kind, bucket.loose_conditions)?;
+        // A primary of release 0.4 could not decode the other reads, if this node forwarded the request.
+        if operations.iter().any(|operation| operation.is_read() && *operation != TypedOp::Read) {
+            return Err(ErrorResponse::invalid("a write to a typed bucket can read only the whole value"));
         }
         operations.iter().try_for_each(|operation| {
             location.check_value(typed::longest_value(operation), self.config.limits.value_bytes)

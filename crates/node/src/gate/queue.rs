@@ -32,8 +32,10 @@ pub(super) struct Lane(u16);
 impl Lane {
     /// The lane whose requests pass all others.
     pub(super) const URGENT: Self = Self(KEY_HASHES);
+    /// The lane of all groups of requests, so that a round of turns has only one of them.
+    pub(super) const GROUPS: Self = Self(KEY_HASHES + 1);
     /// A lane that belongs to no key.
-    pub(super) const PROBES: Self = Self(KEY_HASHES + 1);
+    pub(super) const PROBES: Self = Self(KEY_HASHES + 2);
 
     pub(super) fn of_key(key: &[u8]) -> Self {
         Self((xxh3_64(key) % u64::from(KEY_HASHES)).try_into().expect("the remainder is small"))

@@ -104,6 +104,6 @@ fn start(
 ) -> oneshot::Receiver<ProposerResult> {
     let (sender, receiver) = oneshot::channel();
     let deadline = Instant::now() + PEER_TIMEOUT;
-    registers.paxos.propose(key.clone(), operation, deadline, |result| drop(sender.send(result)));
+    registers.paxos.propose(key.clone(), operation, None, deadline, |result| drop(sender.send(result)));
     receiver
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_consensus::register::{
-    AcceptorRequest, AcceptorSet, OperationDeadline, Proposer, ProposerDriver, ProposerResult,
-    RegisterOperation, RegisterOutcome, RegisterVersion,
+    AcceptorRequest, AcceptorSet, ListEffect, OperationDeadline, Proposer, ProposerDriver, ProposerResult,
+    RegisterOperation, RegisterOutcome, RegisterState, RegisterVersion,
 };
 use chinwag_membership::NodeId;
 use chinwag_protocol::codec;
@@ -20,6 +20,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::acceptor::RegisterAcceptor;
+use super::lists::ValidatedList;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{PeerRequest, PeerResponse};
 use crate::cluster::{CallKind, Peers, Topology};
@@ -43,7 +44,11 @@ pub(crate) const fn is_paxos_tag(tag: u64) -> bool {
 }
 
 /// The callback that receives an operation's result.
-struct Completion(Box<dyn FnOnce(ProposerResult) + Send>);
+struct Completion {
+    on_done: Box<dyn FnOnce(ProposerResult) + Send>,
+    /// Present if the operation is a list.
+    list: Option<Box<ValidatedList>>,
+}
 
 impl fmt::Debug for Completion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -106,6 +111,10 @@ impl ProposerDriver<RegisterKey, Completion> for ProposerContext<'_> {
         bucket.map_or(0, |bucket| bucket.lifecycle.version_floor)
     }
 
+    fn evaluate(&self, completion: &Completion, state: &RegisterState) -> ListEffect {
+        completion.list.as_ref().map(|list| list.evaluate(state)).unwrap_or_default()
+    }
+
     fn broadcast(
         &mut self,
         key: &RegisterKey,
@@ -163,16 +172,18 @@ impl PaxosDriver {
         drop(self.proposer.lock().take());
     }
 
-    /// Starts an operation. `on_done` is called by `deadline`, unless the node stops first.
+    /// Starts an operation. `on_done` is called by `deadline`, unless the node stops first. `list` must be present if the
+    /// operation is a list.
     pub(super) fn propose(
         self: &Arc<Self>,
         key: RegisterKey,
         operation: RegisterOperation,
+        list: Option<Box<ValidatedList>>,
         deadline: Instant,
         on_done: impl FnOnce(ProposerResult) + Send + 'static,
     ) {
         let deadline = OperationDeadline::Request(deadline - self.origin);
-        let completion = Completion(Box::new(on_done));
+        let completion = Completion { on_done: Box::new(on_done), list };
         self.run_step(|proposer, step| proposer.submit(key, operation, deadline, completion, step));
     }
 
@@ -184,7 +195,7 @@ impl PaxosDriver {
     ) -> Option<RegisterOutcome> {
         let (sender, receiver) = oneshot::channel();
         let deadline = OperationDeadline::Transfer(self.origin.elapsed() + TRANSFER_RETRY_TIME);
-        let completion = Completion(Box::new(|result| drop(sender.send(result))));
+        let completion = Completion { on_done: Box::new(|result| drop(sender.send(result))), list: None };
         self.run_step(|proposer, step| proposer.submit(key, operation, deadline, completion, step));
         match receiver.await.ok()? {
             ProposerResult::Decided(outcome, _) => Some(outcome),
@@ -252,7 +263,7 @@ impl PaxosDriver {
             self.deadline_changed.notify_one();
         }
         drop(locked);
-        step.completions.into_iter().for_each(|(completion, result)| completion.0(result));
+        step.completions.into_iter().for_each(|(completion, result)| (completion.on_done)(result));
         for (key, call, request, deadline) in step.requests {
             self.broadcast(&step.view, &key, call, &request, deadline);
         }

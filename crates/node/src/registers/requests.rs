@@ -6,16 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chinwag_consensus::register::ProposerResult;
 use chinwag_protocol::register::{
-    RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse, RegisterUpdate,
+    RegisterList, RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse, RegisterUpdate,
 };
 use chinwag_protocol::stall::WriteScope;
 use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
-use chinwag_topology::QuorumRule;
+use chinwag_topology::{Capability, QuorumRule};
 use tokio::time::{Instant, sleep};
 
 use super::RegisterService;
+use super::lists::{ValidatedList, split_replies};
 use crate::cluster::RESEND_PAUSE;
 use crate::cluster::view::ClusterView;
 use crate::coordinator::hot_keys::KeyUse;
@@ -28,6 +29,13 @@ use crate::reply::ClientReply;
 /// The maximum time by which an operation id may lie in the future: a thousand years, more than any wrong
 /// clock. The bound ensures that later ids can still exceed it.
 const ID_AHEAD_MAX_MS: u64 = 1000 * 365 * 86_400_000;
+
+/// A client's request that may be proposed.
+struct ValidatedRequest {
+    location: KeyLocation,
+    session: Option<Box<ActiveSession>>,
+    list: Option<Box<ValidatedList>>,
+}
 
 /// Returns the error for an operation that timed out. `code` tells whether the operation may have been
 /// applied.
@@ -78,11 +86,12 @@ impl RegisterService {
         };
         match validated {
             Err(error) => respond(self, Err(error)),
-            Ok((location, session)) => {
+            Ok(ValidatedRequest { location, session, list }) => {
                 let key = RegisterKey::new(location.group, &location.key);
                 let this = self.clone();
                 let written_bytes = match &request.operation {
                     RegisterOperation::RegisterUpdate(update) => update.value.as_ref().map_or(0, Bytes::len),
+                    RegisterOperation::Apply(list) => list.operations.len(),
                     _ => 0,
                 };
                 let on_done = move |result| {
@@ -94,7 +103,7 @@ impl RegisterService {
                     this.coordinator.record_cost(&location, KeyUse::of_register(bytes), deadline);
                     respond(&this, response);
                 };
-                self.paxos.propose(key, request.operation, deadline.end(), on_done);
+                self.paxos.propose(key, request.operation, list, deadline.end(), on_done);
             }
         }
     }
@@ -104,7 +113,7 @@ impl RegisterService {
         &self,
         request: &mut RegisterRequest,
         began: Instant,
-    ) -> Result<(KeyLocation, Option<Box<ActiveSession>>), ErrorResponse> {
+    ) -> Result<ValidatedRequest, ErrorResponse> {
         let view = self.peers.view();
         let location = view.locate(request.bucket.as_deref(), &request.key)?;
         if !location.bucket.kind.has_registers() {
@@ -122,8 +131,11 @@ impl RegisterService {
             .as_ref()
             .map(|token| self.coordinator.session_tokens.open(token).map(Box::new))
             .transpose()?;
+        let mut list = None;
         match &mut request.operation {
-            RegisterOperation::RegisterUpdate(RegisterUpdate { id, .. }) | RegisterOperation::Resolve(id)
+            RegisterOperation::RegisterUpdate(RegisterUpdate { id, .. })
+            | RegisterOperation::Apply(RegisterList { id, .. })
+            | RegisterOperation::Resolve(id)
                 if (id.created_at_us / 1000).saturating_sub(self.context.cluster_time.now_ms())
                     > ID_AHEAD_MAX_MS =>
             {
@@ -140,6 +152,15 @@ impl RegisterService {
                 });
                 change.dependencies = session.as_ref().map_or_else(Bytes::new, |it| it.dependencies());
             }
+            RegisterOperation::Apply(_)
+                if !view.configuration.version().supports(Capability::RegisterLists) =>
+            {
+                request.operation = RegisterOperation::Read;
+            }
+            RegisterOperation::Apply(change) => {
+                self.context.stalls.check(WriteScope::of_register_list(change.expect.as_ref()), began)?;
+                list = Some(Box::new(self.validate_list(&location, &change.operations, session.clone())?));
+            }
             RegisterOperation::GarbageCollect | RegisterOperation::Expire => {
                 return Err(ErrorResponse::invalid("clients cannot request garbage collection of registers"));
             }
@@ -149,7 +170,7 @@ impl RegisterService {
         if !view.is_primary(location.group, self.peers.me) {
             self.coordinator.non_primary_requests.increment();
         }
-        Ok((location, session))
+        Ok(ValidatedRequest { location, session, list })
     }
 
     /// Rejects a request early if no majority of acceptors is reachable. Its outcome is then certain, and the
@@ -197,24 +218,31 @@ impl RegisterService {
         result: ProposerResult,
         session: Option<Box<ActiveSession>>,
     ) -> Result<RegisterResponse, ErrorResponse> {
+        let (outcome, seen_dependencies) = match result {
+            ProposerResult::NotApplied => return Err(self.timed_out(location, ErrorCode::Unavailable)),
+            ProposerResult::Unknown => return Err(self.timed_out(location, ErrorCode::Unknown)),
+            ProposerResult::Decided(RegisterOutcome::Replied(version, kept), _) => {
+                let (replies, dependencies) = split_replies(&kept)?;
+                (RegisterOutcome::Replied(version, replies), dependencies)
+            }
+            ProposerResult::Decided(
+                outcome @ (RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_)),
+                dependencies,
+            ) => (outcome, dependencies),
+            ProposerResult::Decided(outcome, _) => (outcome, Bytes::new()),
+        };
         let now_ms = self.context.cluster_time.now_ms();
-        match (result, session) {
-            (ProposerResult::NotApplied, _) => Err(self.timed_out(location, ErrorCode::Unavailable)),
-            (ProposerResult::Unknown, _) => Err(self.timed_out(location, ErrorCode::Unknown)),
-            (ProposerResult::Decided(outcome, _), None) => {
-                Ok(RegisterResponse { outcome, now_ms, session: Bytes::new() })
-            }
-            (ProposerResult::Decided(outcome, dependencies), Some(mut session)) => {
-                let shows_value = matches!(outcome, RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_));
-                if shows_value {
-                    session.inherit(&session.inherited_dependencies(&dependencies)?);
-                }
-                let session = self.coordinator.session_tokens.seal(&mut session);
-                if shows_value {
-                    check_token_size(session.len())?;
-                }
-                Ok(RegisterResponse { outcome, now_ms, session })
-            }
+        let Some(mut session) = session else {
+            return Ok(RegisterResponse { outcome, now_ms, session: Bytes::new() });
+        };
+        if !seen_dependencies.is_empty() {
+            session.inherit(&session.inherited_dependencies(&seen_dependencies)?);
         }
+        let session = self.coordinator.session_tokens.seal(&mut session);
+        // A list has checked the size before its write.
+        if matches!(outcome, RegisterOutcome::Found(_) | RegisterOutcome::Mismatch(_)) {
+            check_token_size(session.len())?;
+        }
+        Ok(RegisterResponse { outcome, now_ms, session })
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::NodeService;
-use crate::gate::{Deadline, QueuedRequest, shutting_down};
+use crate::gate::{Deadline, QueuedRequest, RequestGroup, shutting_down};
 use crate::reply::ClientReply;
 
 /// Passes requests to the node's gate. The clients account for the memory of their requests.
@@ -27,6 +27,33 @@ impl InProcessHandler {
 
     pub(crate) fn for_other_threads(service: Arc<NodeService>) -> Self {
         Self { service, waking_threads: Some(Mutex::default()) }
+    }
+
+    fn submit(
+        self: Arc<Self>,
+        request: Request,
+        group: Option<&Arc<RequestGroup>>,
+    ) -> oneshot::Receiver<Response> {
+        let listeners = &self.service.listeners;
+        let gate = &listeners.gate;
+        let (sender, receiver) = oneshot::channel();
+        let deadline = Deadline::new(Instant::now(), request.timeout_ms());
+        let ticket = gate.ticket(deadline, Some(gate.in_process_memory.charge(0)));
+        let reply = ClientReply::InProcess { sender, ticket };
+        let submitted = match group {
+            _ if listeners.closing.is_cancelled() => {
+                Err((QueuedRequest::Client(request, reply).into(), shutting_down()))
+            }
+            Some(group) => {
+                group.join(request, reply).and_then(|entry| entry.map_or(Ok(()), |entry| gate.submit(entry)))
+            }
+            None => gate.submit(QueuedRequest::Client(request, reply)),
+        };
+        match submitted {
+            Ok(()) => self.wake_gate(),
+            Err(rejection) => self.service.reject(rejection),
+        }
+        receiver
     }
 
     /// Waking a thread costs more than a request. The other ready tasks of the client's thread therefore add their requests first.
@@ -54,21 +81,20 @@ impl Drop for GateWakeup {
 
 impl RequestHandler for InProcessHandler {
     fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
-        let listeners = &self.service.listeners;
-        let gate = &listeners.gate;
-        let (sender, receiver) = oneshot::channel();
-        let deadline = Deadline::new(Instant::now(), request.timeout_ms());
-        let ticket = gate.ticket(deadline, Some(gate.in_process_memory.charge(0)));
-        let request = QueuedRequest::Client(request, ClientReply::InProcess { sender, ticket });
-        let submitted = if listeners.closing.is_cancelled() {
-            Err((request.into(), shutting_down()))
-        } else {
-            gate.submit(request)
-        };
-        match submitted {
-            Ok(()) => self.wake_gate(),
-            Err(rejection) => self.service.reject(rejection),
-        }
-        receiver
+        self.submit(request, None)
+    }
+
+    fn new_group(self: Arc<Self>) -> Option<Arc<dyn RequestHandler>> {
+        Some(Arc::new(GroupHandler(self, Arc::default())))
+    }
+}
+
+/// Passes the requests of one group to the gate.
+#[derive(Debug)]
+struct GroupHandler(Arc<InProcessHandler>, Arc<RequestGroup>);
+
+impl RequestHandler for GroupHandler {
+    fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
+        self.0.clone().submit(request, Some(&self.1))
     }
 }

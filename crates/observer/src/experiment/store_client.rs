@@ -318,7 +318,7 @@ pub(super) async fn traced_apply(
         session.token = resumed.map(|it| it.token());
     }
     let reply = result.integer()?;
-    operation.dot = Some(RecordedDot::from(result.dot));
+    operation.dot = result.dot.map(RecordedDot::from);
     operation.replicas = result.replicas;
     Ok(reply)
 }
@@ -332,7 +332,8 @@ async fn read_keys_after(client: &Client, key: String, count: u16) -> Result<(),
             should_fail_over: false,
         });
     }
-    client.get_many(page.keys).await.into_iter().try_for_each(|read| read.map(drop).map_err(Into::into))
+    let failed = client.get_many(page.keys).await.err().map(|error| error.results).unwrap_or_default();
+    failed.into_iter().try_for_each(|read| read.map(drop).map_err(Into::into))
 }
 
 fn to_consistency(level: ConsistencyLevel) -> Result<Consistency, OperationFailure> {

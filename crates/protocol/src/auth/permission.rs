@@ -108,6 +108,7 @@ impl Request {
                     RegisterOperation::Read => Read,
                     // Resolving a change cancels it if it was not applied.
                     RegisterOperation::RegisterUpdate(_)
+                    | RegisterOperation::Apply(_)
                     | RegisterOperation::Resolve(_)
                     | RegisterOperation::GarbageCollect
                     | RegisterOperation::Expire => Write,

@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chinwag_client::Client;
 use chinwag_client::Consistency::{All, One};
-use chinwag_client::admin::{BucketSettings, ClusterStatus};
+use chinwag_client::admin::{BucketKind, BucketSettings, ClusterStatus};
+use chinwag_client::typed::TypedOp;
+use chinwag_client::{Client, ErrorCode, RegisterError};
+use chinwag_fuzz_net::{Latency, LinkFaults, NodeSelector};
 use chinwag_node::membership::{Name, Partitions, Tokens};
 use chinwag_node::topology::ClusterVersion::{self, V0_4, V0_5};
 use chinwag_node::{Config, Node};
 use chinwag_sim::SimCluster;
-use tokio::time::timeout;
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
 
 use crate::support::{poll_until, without_delete_retention};
 
@@ -113,6 +116,63 @@ async fn version_is_raised_only_on_request_and_only_if_all_members_support_it() 
     assert_eq!((status.version.as_deref(), status.available_version), (Some("0.5"), None));
     assert_eq!(cluster.clients["b"].admin().upgrade().await.unwrap().epoch, status.epoch);
     cluster.wait_until_stable(V0_5).await;
+}
+
+/// Lets 30 clients increment one register four times each. Returns the results, and the successes per second.
+async fn increment_concurrently(cluster: &Cluster, key: &'static str) -> (Vec<Option<i64>>, f64) {
+    let began = Instant::now();
+    let increments = async |number: usize| {
+        let client = cluster.clients[MEMBERS[number % 3]].bucket("r");
+        let mut results = Vec::new();
+        for _ in 0..4 {
+            results.push(client.increment(key, 1).await.ok());
+        }
+        results
+    };
+    let mut results = join_all((0..30).map(increments)).await.concat();
+    results.sort_unstable();
+    let successes = results.iter().flatten().map(|_| 1.0).sum::<f64>();
+    (results, successes / began.elapsed().as_secs_f64())
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_work_at_version_0_4_and_no_longer_compete_once_the_version_is_raised() {
+    let mut cluster = Cluster::start(V0_4, |_| ()).await;
+    let bucket = BucketSettings {
+        name: "r".to_owned(),
+        kind: Some(BucketKind::Register),
+        ..BucketSettings::default()
+    };
+    cluster.clients["a"].admin().create_bucket(bucket).await.unwrap();
+    cluster.restart("a", V0_5).await;
+    let increment = || [TypedOp::Increment { field: None, by: 1 }];
+    for (count, node) in [(1, "a"), (2, "b")] {
+        let client = cluster.clients[node].bucket("r");
+        assert_eq!(client.increment("mixed", 1).await.unwrap(), count);
+        let keyed = client.apply_to_register("mixed", increment()).idempotency_key(7, None).await;
+        assert!(
+            matches!(&keyed, Err(RegisterError::NotApplied(error)) if error.code() == ErrorCode::WrongKind),
+            "{keyed:?}"
+        );
+    }
+
+    for name in ["b", "c"] {
+        cluster.restart(name, V0_5).await;
+    }
+    let members = NodeSelector::nodes(MEMBERS.map(String::from));
+    let latency = Latency::Fixed(Duration::from_millis(20));
+    cluster.nodes.network().set_links(&members, &members, LinkFaults { latency, ..LinkFaults::default() });
+    let (_, old_rate) = increment_concurrently(&cluster, "old").await;
+    cluster.clients["a"].admin().upgrade().await.unwrap();
+    cluster.wait_until_stable(V0_5).await;
+    let (results, rate) = increment_concurrently(&cluster, "new").await;
+    assert_eq!(results, Vec::from_iter((1..=120).map(Some)));
+    assert!(old_rate > 0.0 && rate > 10.0 * old_rate, "{rate} and {old_rate}");
+    for node in MEMBERS {
+        let client = cluster.clients[node].bucket("r");
+        let repeated = client.apply_to_register("mixed", increment()).idempotency_key(7, None).await;
+        assert_eq!(repeated.unwrap().integer().unwrap(), 3);
+    }
 }
 
 #[tokio::test(start_paused = true)]

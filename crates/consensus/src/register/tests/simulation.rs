@@ -11,9 +11,9 @@ use super::history::History;
 use crate::Ballot;
 use crate::register::prepared::PreparedBallot;
 use crate::register::{
-    AcceptorRequest, AcceptorResponse, AcceptorSet, Expectation, GcWatermark, OperationDeadline, OperationId,
-    Proposer, ProposerDriver, ProposerResult, RegisterOperation, RegisterOutcome, RegisterRecord,
-    RegisterUpdate, handle_request, merge_transferred,
+    AcceptorRequest, AcceptorResponse, AcceptorSet, Expectation, GcWatermark, ListEffect, OperationDeadline,
+    OperationId, Proposer, ProposerDriver, ProposerResult, RegisterOperation, RegisterOutcome,
+    RegisterRecord, RegisterState, RegisterUpdate, RegisterWrite, handle_request, merge_transferred,
 };
 
 pub(super) const MEMBERS: usize = 5;
@@ -104,6 +104,17 @@ impl ProposerDriver<Key, usize> for TestDriver {
 
     fn acceptors(&self, _: &Key) -> AcceptorSet {
         self.acceptors
+    }
+
+    /// Every list appends its call's number to the value, and replies with the result.
+    fn evaluate(&self, number: &usize, state: &RegisterState) -> ListEffect {
+        let value = Bytes::from(
+            [&state.current().map(|it| it.value).unwrap_or_default(), number.to_string().as_bytes()].concat(),
+        );
+        ListEffect {
+            write: Some(RegisterWrite { value: Some(value.clone()), ..RegisterWrite::default() }),
+            replies: value,
+        }
     }
 
     fn broadcast(&mut self, _: &Key, call: u64, request: AcceptorRequest, _: Option<Duration>) {

@@ -4,20 +4,14 @@ use crate::documents::KeyDocument;
 use crate::http::call::Access;
 use crate::http::keys::{self, ReadFormat};
 use crate::http::parameters::{
-    BUCKET, CONSISTENCY, CONTEXT, DURATION_OR_OFF_SCHEMA, ETAG, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY,
-    KEY_IN_QUERY, MAX_STALENESS, Parameter, ParameterLocation, SESSION, STALENESS, STRICT, TEXT_SCHEMA,
-    TIMEOUT, parameter,
+    BUCKET, CONSISTENCY, CONTEXT, ETAG, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY, KEY_IN_QUERY, MAX_STALENESS,
+    Parameter, ParameterLocation, RETRY_AGE, SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT, TTL,
+    parameter,
 };
 use crate::http::problem::Code;
 use crate::http::route::{RAW, ResponseSpec, Route, json_of};
 use crate::http::typed;
 
-const TTL: Parameter = parameter(
-    ParameterLocation::Query,
-    "ttl",
-    DURATION_OR_OFF_SCHEMA,
-    "The value's time to live, such as `30m`, or `off` for no expiry. The default is the bucket's.",
-);
 const TTL_MS: Parameter = parameter(
     ParameterLocation::Header,
     "Chinwag-TTL-Ms",
@@ -71,14 +65,7 @@ const fn put_parameters(key: Parameter) -> [Parameter; 13] {
              error. The write is applied at most once.",
         ),
         IDEMPOTENCY_KEY,
-        parameter(
-            ParameterLocation::Header,
-            "Chinwag-Retry-Age",
-            r#"{"type": "integer", "minimum": 0, "maximum": 4294967295}"#,
-            "Milliseconds since the first attempt with this Idempotency-Key. A register remembers attempts \
-             only for a limited time. If it may have forgotten the first attempt, the retry is not applied, \
-             and fails with status 504.",
-        ),
+        RETRY_AGE,
         TTL,
     ]
 }
@@ -88,8 +75,34 @@ const fn delete_parameters(key: Parameter) -> [Parameter; 12] {
     parameters
 }
 
-const fn apply_parameters(key: Parameter) -> [Parameter; 6] {
-    [BUCKET, key, CONSISTENCY, TIMEOUT, STRICT, SESSION]
+const fn apply_parameters(key: Parameter) -> [Parameter; 11] {
+    let [
+        bucket,
+        key,
+        consistency,
+        timeout,
+        strict,
+        _context,
+        session,
+        if_match,
+        if_none_match,
+        operation,
+        idempotency_key,
+        age,
+    ] = delete_parameters(key);
+    [
+        bucket,
+        key,
+        consistency,
+        timeout,
+        strict,
+        session,
+        if_match,
+        if_none_match,
+        operation,
+        idempotency_key,
+        age,
+    ]
 }
 
 const fn read_parameters(key: Parameter) -> [Parameter; 10] {
@@ -199,7 +212,9 @@ pub(super) const GET_RAW: Route = Route {
 
 pub(super) const POST: Route = Route {
     id: "apply",
-    summary: "Change a counter, a set, a hash or an expiry time in a typed bucket (not idempotent)",
+    summary: "Apply an operation, or an atomic list of operations, to a key of a typed or register bucket",
+    // The handler requires write access unless all operations are reads.
+    access: Access::Read,
     method: "POST",
     parameters: &apply_parameters(KEY),
     body: Some(json_of::<typed::TypedRequest>()),
@@ -207,13 +222,14 @@ pub(super) const POST: Route = Route {
         200,
         "The operation was applied.",
         &[json_of::<typed::OperationResult>()],
-        &[SESSION],
+        &[SESSION, ETAG],
     )],
     problems: &[
         Code::NoBucket,
         Code::WrongKind,
         Code::NotIdempotent,
         Code::WrongType,
+        Code::Mismatch,
         Code::Refused,
         Code::DependencyLost,
         Code::SessionTooLarge,

@@ -12,7 +12,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use super::CommandSpec;
 use crate::resp::error::{CommandError, CommandResult, excerpt};
 use crate::resp::glob::Glob;
-use crate::resp::parser::parse_integer;
+use chinwag_protocol::typed::parse_integer;
 
 /// The number of keys that `SCAN` examines by default. Redis examines 10, but here each call queries all nodes.
 const SCAN_COUNT_DEFAULT: usize = 100;

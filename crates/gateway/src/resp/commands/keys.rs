@@ -1,6 +1,5 @@
 //! The commands on keys of any type, and on their expiry.
 
-use bytes::Bytes;
 use chinwag_client::typed::ExpiryCondition::{Earlier, Expiring, Later, Persistent};
 use chinwag_client::typed::{Expiry, TypedOp, TypedReply, TypedValue};
 
@@ -14,16 +13,6 @@ pub(in crate::resp) fn type_name(value: &TypedValue) -> &'static str {
         TypedValue::String(_) => "string",
         TypedValue::Set(_) => "set",
         TypedValue::Hash(_) => "hash",
-    }
-}
-
-/// Returns the approximate memory that `value` occupies, in bytes.
-pub(in crate::resp) fn value_size(value: &TypedValue) -> usize {
-    let size = |bytes: &Bytes| size_of::<Bytes>() + bytes.len();
-    match value {
-        TypedValue::String(value) => size(value),
-        TypedValue::Set(members) => members.iter().map(size).sum(),
-        TypedValue::Hash(fields) => fields.keys().chain(fields.values()).map(size).sum(),
     }
 }
 
@@ -51,7 +40,7 @@ pub(super) fn key_type(args: &mut Arguments) -> CommandResult<DataCommand> {
 pub(super) fn memory(args: &mut Arguments) -> CommandResult<DataCommand> {
     match &*args.keyword().unwrap_or_default() {
         "USAGE" => Ok(DataCommand::read(args.word()?, any_value, |value| {
-            value.as_ref().map(value_size).map_or(Reply::Null, Reply::unsigned)
+            value.as_ref().map(TypedValue::memory_size).map_or(Reply::Null, Reply::unsigned)
         })),
         other => Err(args.unknown_subcommand(other, "USAGE")),
     }

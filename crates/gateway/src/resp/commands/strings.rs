@@ -1,13 +1,12 @@
 //! The commands on strings and counters.
 
 use bytes::Bytes;
-use chinwag_client::typed::{Expiry, SetOptions, TypedOp, TypedReply, TypedValue};
+use chinwag_client::typed::{Comparison, Expiry, SetOptions, TypedOp, TypedReply, TypedValue};
 
 use super::arguments::TimeFormat;
 use super::{Arguments, DataCommand, any_value, write_reply};
 use crate::resp::backend::OperationResult;
 use crate::resp::error::{CommandError, CommandResult};
-use crate::resp::operation::{Comparison, KeyOperation};
 use crate::resp::reply::Reply;
 
 fn string(reply: TypedReply) -> CommandResult<Option<Bytes>> {
@@ -79,8 +78,8 @@ pub(super) fn set(args: &mut Arguments) -> CommandResult<DataCommand> {
     }
     options.expiry = time.map(|(time, format)| args.expiry(&time, format, 1)).transpose()?;
     let operation = match comparison {
-        Some(comparison) => KeyOperation::If(comparison, TypedOp::Set(value, options)),
-        None => TypedOp::Set(value, options).into(),
+        Some(comparison) => TypedOp::SetIf(comparison, value, options),
+        None => TypedOp::Set(value, options),
     };
     Ok(DataCommand::new(key, operation, set_reply))
 }
@@ -133,7 +132,7 @@ pub(super) fn getex(args: &mut Arguments) -> CommandResult<DataCommand> {
 }
 
 pub(super) fn append(args: &mut Arguments) -> CommandResult<DataCommand> {
-    Ok(DataCommand::write(args.word()?, KeyOperation::Append(args.word()?)))
+    Ok(DataCommand::write(args.word()?, TypedOp::Append(args.word()?)))
 }
 
 pub(super) fn delex(args: &mut Arguments) -> CommandResult<DataCommand> {
@@ -145,11 +144,11 @@ pub(super) fn delex(args: &mut Arguments) -> CommandResult<DataCommand> {
         Some("IFDEQ" | "IFDNE") => return Err(CommandError::refused("DELEX supports only IFEQ and IFNE")),
         Some(_) => return Err(CommandError::syntax()),
     };
-    Ok(DataCommand::write(key, KeyOperation::If(comparison, TypedOp::Delete)))
+    Ok(DataCommand::write(key, TypedOp::DeleteIf(comparison)))
 }
 
 pub(super) fn delifeq(args: &mut Arguments) -> CommandResult<DataCommand> {
-    Ok(DataCommand::write(args.word()?, KeyOperation::If(Comparison::Equal(args.word()?), TypedOp::Delete)))
+    Ok(DataCommand::write(args.word()?, TypedOp::DeleteIf(Comparison::Equal(args.word()?))))
 }
 
 pub(super) fn incr(args: &mut Arguments) -> CommandResult<DataCommand> {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::resp::databases::Database;
 use crate::resp::error::{CommandError, CommandResult, excerpt};
-use crate::resp::operation::Capability::{
+use chinwag_protocol::features::BucketFeature::{
     self, Collections, CompareAndSet, Conditions, Counters, ExpiryChanges,
 };
 
@@ -169,7 +169,7 @@ pub(in crate::resp) struct CommandSpec {
     pub(in crate::resp) name: &'static str,
     /// The allowed number of arguments after the name.
     pub(super) arity: RangeInclusive<usize>,
-    capability: Option<Capability>,
+    feature: Option<BucketFeature>,
     pub(in crate::resp) translator: Translator,
 }
 
@@ -178,7 +178,7 @@ const fn data(
     arity: RangeInclusive<usize>,
     translate: Translate<DataCommand>,
 ) -> CommandSpec {
-    CommandSpec { name, arity, capability: None, translator: Translator::Data(translate) }
+    CommandSpec { name, arity, feature: None, translator: Translator::Data(translate) }
 }
 
 const fn connection(
@@ -186,12 +186,12 @@ const fn connection(
     arity: RangeInclusive<usize>,
     translate: Translate<ConnectionCommand>,
 ) -> CommandSpec {
-    CommandSpec { name, arity, capability: None, translator: Translator::Connection(translate) }
+    CommandSpec { name, arity, feature: None, translator: Translator::Connection(translate) }
 }
 
 impl CommandSpec {
-    const fn needs(self, capability: Capability) -> Self {
-        Self { capability: Some(capability), ..self }
+    const fn needs(self, feature: BucketFeature) -> Self {
+        Self { feature: Some(feature), ..self }
     }
 
     /// Finds the command that the first of `words` names, in any case.
@@ -225,9 +225,9 @@ impl CommandSpec {
 
     /// Returns `WRONGKIND` unless `database` supports `command` with its options.
     pub(in crate::resp) fn check(&self, command: &DataCommand, database: &Database) -> CommandResult<()> {
-        let of_options = command.operations().flat_map(|(_, operation)| operation.capabilities());
-        let mut capabilities = self.capability.into_iter().chain(of_options);
-        capabilities.try_for_each(|capability| capability.check(self.name, database))
+        let of_options = command.operations().flat_map(|(_, operation)| BucketFeature::of(operation));
+        let mut features = self.feature.into_iter().chain(of_options);
+        features.try_for_each(|feature| database.check_feature(feature, self.name))
     }
 }
 

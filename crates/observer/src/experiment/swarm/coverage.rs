@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use chinwag_protocol::register::{RegisterOperation, RegisterRequest};
 use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::typed::{Expiry, TypedOp};
 use chinwag_protocol::wire::{Mutation, PutRequest, Request};
@@ -70,6 +71,9 @@ impl SwarmFeature {
             Request::Put(PutRequest { mutation: Mutation::Put { idempotency_key: Some(_), .. }, .. }) => {
                 Ok(Self::IdempotentPuts)
             }
+            Request::Register(RegisterRequest { operation: RegisterOperation::Apply(_), .. }) => {
+                Ok(Self::RegisterLists)
+            }
             Request::Register(request) if request.expiry != Expiry::Never => Ok(Self::ExpiringRegisters),
             Request::Get { .. }
             | Request::Put(PutRequest { mutation: Mutation::Put { expiry: None, .. }, .. }) => {
@@ -124,7 +128,10 @@ impl SwarmFeature {
             TypedOp::SetFields(_) => Ok(Self::Hashes),
             TypedOp::Delete | TypedOp::RemoveMembers(_) | TypedOp::RemoveFields(_) => Ok(Self::Deletes),
             TypedOp::Expire(..) => Ok(Self::TtlChanges),
-            TypedOp::Read => Err("the operation changes no value"),
+            TypedOp::SetIf(..) | TypedOp::DeleteIf(_) | TypedOp::Append(_) => Ok(Self::RegisterLists),
+            TypedOp::Read | TypedOp::ReadEntries(_) | TypedOp::Contains(_) | TypedOp::Count => {
+                Err("the operation changes no value")
+            }
             TypedOp::GetDelete | TypedOp::GetExpire(_) => {
                 Err("the operation stores the same change as `Delete` or `Expire`")
             }

@@ -3,6 +3,7 @@
 mod bounded;
 mod collections;
 pub(super) mod devices;
+mod lists;
 mod mirrors;
 mod operator;
 mod values;
@@ -31,6 +32,8 @@ pub(super) const fn case_count(feature: SwarmFeature) -> usize {
         SwarmFeature::TtlChanges => 48,
         // These cases read all partitions, and take most of a run's CPU time.
         SwarmFeature::Backups | SwarmFeature::Administration => 4,
+        // Each case has several clients.
+        SwarmFeature::RegisterLists => 3,
         _ => 8,
     }
 }
@@ -47,6 +50,7 @@ pub(super) async fn run(feature: SwarmFeature, case: &mut Case<'_>) -> CaseResul
         SwarmFeature::Ttls => values::expire(case).await,
         SwarmFeature::Registers => values::change_register(case).await,
         SwarmFeature::ExpiringRegisters => values::lease_register(case).await,
+        SwarmFeature::RegisterLists => lists::increment_concurrently(case).await,
         SwarmFeature::IdempotentPuts => values::repeat_put(case).await,
         SwarmFeature::Devices => devices::share_key(case).await,
         SwarmFeature::Conflicts => devices::resolve_conflict(case).await,

@@ -65,6 +65,8 @@ pub enum SwarmFeature {
     Backups,
     /// Status requests, repairs, and the raising of the cluster version.
     Administration,
+    /// Concurrent lists of operations on one register. A seed has this feature if it has [`Registers`](Self::Registers).
+    RegisterLists,
 }
 
 /// A fault that the swarm test injects.
@@ -181,7 +183,12 @@ pub(super) struct SwarmPlan {
 
 impl SwarmPlan {
     pub(super) fn draw(rng: &mut StdRng) -> Self {
-        let features: Vec<_> = SwarmFeature::VARIANTS.iter().copied().filter(|_| rng.random()).collect();
+        let drawn = SwarmFeature::VARIANTS
+            .iter()
+            .copied()
+            .filter(|&it| it != SwarmFeature::RegisterLists && rng.random());
+        let mut features = Vec::from_iter(drawn);
+        features.extend(features.contains(&SwarmFeature::Registers).then_some(SwarmFeature::RegisterLists));
         let faults: Vec<_> = SwarmFault::VARIANTS
             .iter()
             .copied()

@@ -37,7 +37,7 @@ async fn listings_and_reads_do_not_wait_for_a_distant_node() {
             latency(client.list("")).await,
             latency(client.list("").conflicts(true)).await,
             latency(registers.list("")).await,
-            latency(async { Result::<Vec<_>, _>::from_iter(client.get_many(keys()).await) }).await,
+            latency(client.get_many(keys())).await,
             latency(futures_util::future::try_join_all(keys().map(async |key| registers.read(key).await)))
                 .await,
         ]

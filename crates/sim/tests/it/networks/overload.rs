@@ -1,6 +1,7 @@
 //! Tests of the gate: one hot key, one busy client or many waiting requests cannot take a node from the others.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chinwag_client::admin::BucketKind;
@@ -82,6 +83,31 @@ async fn clients_that_resend_at_once_neither_lower_the_successes_nor_multiply_th
     assert!(heavy.succeeded.get() * 10 >= moderate.succeeded.get() * 9, "{heavy:?} and {moderate:?}");
     // Without a delay, the 800 clients beyond the queue would be rejected 4 million times.
     assert!((1..15_000).contains(&heavy.rejected.get()), "{heavy:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_of_one_group_are_all_admitted_or_all_rejected() {
+    let mut cluster = typed_cluster().await;
+    cluster.nodes.set_slowdown("a", Slowdown::new(5 * MILLISECOND_SLOWDOWN).unwrap());
+    let client = gateway_client(&cluster).with_timeout(Duration::from_secs(2));
+    // Like a command with many keys, each group sends a second part once the first has its responses.
+    let successes = async |number| {
+        let group = client.new_group();
+        let mut count = 0;
+        for part in 0..2 {
+            let increments = (0..5).map(|key| group.increment(format!("{number}/{part}/{key}"), 1));
+            count += join_all(increments).await.into_iter().flatten().count();
+        }
+        count
+    };
+    // All groups together need five seconds.
+    let other = async {
+        sleep(Duration::from_millis(100)).await;
+        client.get("other").timeout(Duration::from_secs(1)).await
+    };
+    let (counts, other) = tokio::join!(biased; join_all((0..100).map(successes)), other);
+    assert_eq!(BTreeSet::from_iter(counts), [0, 10].into());
+    other.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,7 +221,7 @@ async fn concurrent_writes_of_a_large_set_share_their_work_and_keep_their_replie
         added += count;
     }
     assert_eq!(added, 80);
-    let writes = std::collections::BTreeSet::from_iter(results.iter().map(|result| result.dot));
+    let writes = BTreeSet::from_iter(results.iter().map(|result| result.dot));
     // In each round, the first write starts at once, and the other 15 become one.
     assert!(writes.len() <= 2 * 10, "{}", writes.len());
     let stored = cluster.client("c").bucket("typed").get("set").await.unwrap().into_value();

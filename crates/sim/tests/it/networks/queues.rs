@@ -218,9 +218,9 @@ async fn burst_beyond_the_memory_of_a_healthy_cluster_is_served_without_hints() 
     let client = cluster.client("a");
     let keys = Vec::from_iter((0..20).map(|key| key.to_string()));
     let puts = keys.iter().map(|key| (key.clone(), vec![0; 1_000_000], None));
-    assert!(client.put_many(puts).await.iter().all(Result::is_ok));
-    for result in client.get_many(keys).await {
-        assert_eq!(result.unwrap().value_bytes(), 1_000_000);
+    client.put_many(puts).await.unwrap();
+    for result in client.get_many(keys).await.unwrap() {
+        assert_eq!(result.value_bytes(), 1_000_000);
     }
     let queues = cluster.nodes.node("a").unwrap().queues();
     assert_eq!(queues.iter().find(|queue| queue.name.contains("hints")).unwrap().high_water, 0);

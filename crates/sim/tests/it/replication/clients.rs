@@ -49,7 +49,7 @@ async fn watch_drops_keys_lost_with_a_removed_node() {
     })
     .await;
     let client = cluster.client("a").with_timeout(TIMEOUT);
-    client.put_many((0..30).map(|index| (index.to_string(), "v", None))).await;
+    client.put_many((0..30).map(|index| (index.to_string(), "v", None))).await.unwrap();
     let mut watch = client.watch(KeySelector::Prefix(Bytes::new()));
     let mut keys = BTreeSet::new();
     let mut resets = 0;

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use chinwag_client::Consistency::{All, One};
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::backup::{ClusterBackupReader, RestoreOptions, TransferError};
-use chinwag_client::{Client, DeletePolicy, ErrorCode, KeySelector, UpdateError};
+use chinwag_client::typed::{TypedOp, TypedReply};
+use chinwag_client::{
+    Client, DeletePolicy, ErrorCode, Expectation, KeySelector, RegisterChange, UpdateError, batch,
+};
 use chinwag_fuzz_net::{ClockOffset, NodeSelector};
 use chinwag_node::membership::{Name, Partitions};
 use chinwag_node::{Config, ReadRepair};
@@ -132,6 +135,61 @@ async fn write_that_waited_in_a_paused_node_replaces_no_later_write() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_condition_on_the_version_exempts_a_list_from_the_stall_rule() {
+    let cluster = Cluster::start("abc", |_| ()).await;
+    let settings = BucketSettings { kind: Some(BucketKind::Register), ..bucket("register") };
+    cluster.at("a").admin().create_bucket(settings).await.unwrap();
+    let client = cluster.at("a").bucket("register").with_timeout(Duration::from_millis(300));
+    let conditions = [None, Some(Expectation::Value("1".into())), Some(Expectation::Version(1))];
+    for key in ["0", "1", "2"] {
+        client.write(key, "1").await.unwrap();
+    }
+    cluster.nodes.pause("a", Duration::from_secs(3));
+    let lists = ["0", "1", "2"].into_iter().zip(conditions).map(|(key, condition)| {
+        let list = client.apply_to_register(key, [TypedOp::Increment { field: None, by: 1 }]);
+        condition.into_iter().fold(list, RegisterChange::expecting)
+    });
+    assert!(batch(lists).await.unwrap_err().results.iter().all(Result::is_err));
+    sleep(SETTLE_TIME).await;
+    let found = batch(["0", "1", "2"].map(|key| client.read(key))).await.unwrap();
+    assert_eq!(Vec::from_iter(found.into_iter().flatten().map(|it| it.value)), ["1", "1", "2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tests_and_counts_of_a_list_see_its_earlier_operations() {
+    let cluster = Cluster::start("abc", |_| ()).await;
+    let settings = BucketSettings { kind: Some(BucketKind::Typed), ..bucket("typed") };
+    cluster.at("a").admin().create_bucket(settings).await.unwrap();
+    let client = cluster.at("a").bucket("typed");
+    let [contains, count] = [TypedOp::Contains("m".into()), TypedOp::Count];
+    let add = TypedOp::AddMembers(vec!["m".into(), "n".into()]);
+    let applied = client.apply("k", [contains.clone(), count.clone(), add, contains, count]).await.unwrap();
+    assert_eq!(applied.replies, [0, 0, 2, 1, 2].map(|count| Ok(TypedReply::Integer(count))));
+    assert_eq!((client.contains("k", "x").await.unwrap(), client.count("k").await.unwrap()), (false, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_reports_an_outage_once_and_resumes_from_its_cursor() {
+    let cluster = Cluster::start("abc", |_| ()).await;
+    let mut watch = cluster.at("a").watch(KeySelector::Prefix("".into()));
+    while !watch.next().await.unwrap().is_caught_up {}
+    cluster.partition(["a", "bc"]).await;
+    assert!(watch.next().await.unwrap().outage.is_some());
+    cluster.at("b").put("k", "v").await.unwrap();
+    timeout(Duration::from_mins(1), watch.next()).await.unwrap_err();
+    cluster.heal().await;
+    let mut keys = Vec::new();
+    while keys.is_empty() {
+        let changes = watch.next().await.unwrap();
+        assert_eq!((changes.outage, changes.is_reset), (None, false));
+        keys.extend(changes.entries.into_iter().map(|entry| entry.key));
+    }
+    assert_eq!(keys[0], "k");
+    let mut misspelled = cluster.at("a").bucket("misspelled").watch(KeySelector::One("k".into()));
+    assert_eq!(misspelled.next().await.unwrap_err().code(), ErrorCode::Invalid);
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_keys_cover_a_purged_delete_until_all_replicas_have_purged_it() {
     let cluster = Cluster::start("abc", |config| config.repair.anti_entropy = None).await;
     let settings = BucketSettings { delete_retention: Some(Duration::ZERO), ..bucket("notes") };
@@ -241,7 +299,7 @@ async fn listing_finds_conflicts_that_no_single_replica_has() {
     let cluster = Cluster::start("abc", without_repair).await;
     let [a, b] = ["a", "b"].map(|node| cluster.at(node).consistency(One));
     let draft = a.put("deleted", "draft").consistency(All).await.unwrap().context;
-    a.consistency(All).put_many(["1", "2"].map(|value| ("resolved", value, None))).await;
+    a.consistency(All).put_many(["1", "2"].map(|value| ("resolved", value, None))).await.unwrap();
     cluster.partition(["a", "bc"]).await;
     a.delete("deleted", draft.clone()).await.unwrap();
     b.put("deleted", "edit").context(draft).await.unwrap();
@@ -302,7 +360,7 @@ async fn six_watchers_spend_few_writes_on_a_conflict() {
             }
             writes
         };
-        cluster.at("a").put_many(["x", "y"].map(|value| (key, value, None))).await;
+        cluster.at("a").put_many(["x", "y"].map(|value| (key, value, None))).await.unwrap();
         counts.push(
             join_all(cluster.clients.values().take(3).cycle().take(6).enumerate().map(watcher))
                 .await

@@ -293,7 +293,7 @@ fn bound_needs_a_strict_get_or_all_replicas_or_the_setting_of_the_bucket() {
                 client.get("key").consistency(One).await,
                 client.get("key").max_staleness(Duration::ZERO).await,
                 client.session(Guarantees::CAUSAL).get("key").await,
-                client.get_many(["key"]).await.remove(0),
+                client.get_many(["key"]).await.unwrap_err().results.remove(0),
             ] {
                 let error = rejected.unwrap_err();
                 assert_eq!(error.code(), ErrorCode::Invalid);

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::typed::Expiry;
+use chinwag_client::typed::{Expiry, TypedOp};
 use chinwag_client::{
-    Client, Consistency, ErrorCode, Expectation, Guarantees, KeySelector, OperationId, RegisterError,
+    Client, Consistency, ErrorCode, Expectation, Guarantees, KeySelector, OperationId, RegisterError, Session,
 };
 use chinwag_fuzz_net::{ClockOffset, NodeSelector};
 use chinwag_node::storage::{ColumnFamily, Engine, RegisterAbsence, WriteBatch};
@@ -390,12 +390,19 @@ fn register_read_inherits_the_writers_dependencies() {
         writer.put("photo", "sunset").consistency(Consistency::One).await.unwrap();
         cluster.registers('b').resume(writer.token()).write("cover", "photo").await.unwrap();
         assert_eq!(reader.get("photo").await.unwrap().siblings, []);
-        let mut reader = cluster.registers('b').resume(reader.token());
+        let needs_photo = async |session: Session| {
+            let result = cluster.client('b').resume(session.token()).get("photo").await;
+            result.is_err_and(|error| error.code() == ErrorCode::DependencyNotMet)
+        };
+        let new_session = || cluster.registers('b').resume(reader.token());
+        let [mut reader, mut appender, mut next_reader] = [(); 3].map(|()| new_session());
         reader.read("cover").await.unwrap();
-        assert!(matches!(
-            cluster.client('b').resume(reader.token()).get("photo").await,
-            Err(error) if error.code() == ErrorCode::DependencyNotMet
-        ));
+        assert!(needs_photo(reader).await);
+        // A list counts as a read, and stores what it has inherited with its write.
+        appender.apply("cover", [TypedOp::Append("!".into())]).await.unwrap();
+        assert!(needs_photo(appender).await);
+        next_reader.read("cover").await.unwrap();
+        assert!(needs_photo(next_reader).await);
     });
 }
 
