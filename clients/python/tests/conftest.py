@@ -78,5 +78,5 @@ def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list
 
 @pytest.fixture
 def client(urls: list[str]) -> Iterator[chinwag.Client]:
-    with chinwag.Client(urls, timeout=30) as client:
+    with chinwag.Client(urls, timeout=30, prefer_first=True) as client:
         yield client

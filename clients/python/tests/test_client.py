@@ -16,9 +16,9 @@ from word_sets import add_unique_word, count_words
 
 from chinwag import (
     AsyncClient,
+    BatchError,
     Client,
     Conflict,
-    Entry,
     Mismatch,
     Receipt,
     Refused,
@@ -60,12 +60,13 @@ def test_any_key_can_be_read_listed_and_watched_on_any_node(
 
 def test_large_batches_return_a_result_for_each_key(client: Client) -> None:
     values = {b"many/%04d" % index: bytes(900_000 if index < 7 else 1) for index in range(1100)}
-    assert [type(result) for result in client.put_many([("", ""), *values.items()])] == [Refused] + [
-        Receipt
-    ] * 1100
-    assert {entry.key: entry.value for entry in client.get_many(values) if isinstance(entry, Entry)} == values
+    with pytest.raises(BatchError, match="1 of 1101 items failed; item 0 with Refused") as failed:
+        client.put_many([("", ""), *values.items()])
+    assert [type(result) for result in failed.value.results] == [Refused] + [Receipt] * 1100
+    assert {entry.key: entry.value for entry in client.get_many(values)} == values
     assert list(client.keys("many/")) == list(values)
-    assert isinstance(client.session().get_many(["many/0009"])[0], Refused)
+    with pytest.raises(BatchError, match="do not support sessions"):
+        client.session().get_many(["many/0009"])
 
 
 @pytest.mark.parametrize(("bucket", "writers"), [("default", 100), ("few", 10), ("register", 10)])
@@ -134,7 +135,8 @@ def test_write_is_never_sent_without_the_idempotency_key_of_the_caller(client: C
     client.put("outbox", "1")
     with pytest.raises(Refused, match="Omit `idempotency_key`"):
         client.put("outbox", "2", idempotency_key="1")
-    assert [type(result) for result in client.put_many([("outbox", "3")], idempotency_key="2")] == [Refused]
+    with pytest.raises(BatchError, match="Omit `idempotency_key`"):
+        client.put_many([("outbox", "3")], idempotency_key="2")
     with pytest.raises(ValueError, match="is empty"):
         client.put("outbox", "4", idempotency_key="")
     assert client.get("outbox").value == b"1"
@@ -224,7 +226,7 @@ def test_failures_raise_the_matching_exception(client: Client, urls: list[str]) 
         unauthorized.get("absent")
     with pytest.raises(Unavailable), Client("http://127.0.0.1:1", timeout=0.01) as unreachable:
         unreachable.put("absent", "v")
-    with Client(["http://127.0.0.1:1", urls[1]]) as with_failover:
+    with Client(["http://127.0.0.1:1", urls[1]], prefer_first=True) as with_failover:
         assert with_failover.get("absent").value is None
 
 
@@ -245,11 +247,12 @@ def test_read_with_a_maximum_staleness_states_its_bound(nodes: list[str]) -> Non
     with Client(nodes) as client:
         with pytest.raises(Refused, match="allows sloppy writes"):
             client.get("absent", max_staleness=0.5)
-        assert isinstance(client.get_many(["absent"], max_staleness=0.5)[0], Refused)
+        with pytest.raises(BatchError, match="allows sloppy writes"):
+            client.get_many(["absent"], max_staleness=0.5)
         strict = client.consistency("quorum", strict=True)
         entries = [strict.get("absent", max_staleness=0.5), *strict.get_many(["absent"], max_staleness=0.5)]
         for entry in entries:
-            assert isinstance(entry, Entry) and entry.staleness_bound is not None
+            assert entry.staleness_bound is not None
             assert 0 <= entry.staleness_bound <= 0.5
         assert client.get("absent").staleness_bound is None
         with pytest.raises(ValueError, match="maximum staleness must be positive"):

@@ -8,6 +8,7 @@ import inspect
 import json
 import os
 import pydoc
+import random
 import socket
 import socketserver
 import ssl
@@ -24,7 +25,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from chinwag import AsyncClient, Client, Receipt, Refused, Unavailable, UnknownOutcome, _operations, _pools
+from chinwag import AsyncClient, Client, Receipt, Refused, Unavailable, UnknownOutcome, _pools, _requests
 
 pytestmark = pytest.mark.filterwarnings(
     "error::ResourceWarning", "error::pytest.PytestUnraisableExceptionWarning"
@@ -47,6 +48,9 @@ def response(status: int, *headers: str, body: bytes = b"") -> bytes:
 def problem(status: int, code: str) -> bytes:
     body = json.dumps({"status": status, "code": code, "detail": code, "hint": None})
     return response(status, "Content-Type: application/problem+json", body=body.encode())
+
+
+ONE_RESULT = response(200, body=b'{"results": [{"result": 1}]}')
 
 
 @dataclass
@@ -335,7 +339,7 @@ class Retried(Exception):
 def test_failed_connection_is_retried_only_after_a_timeout_or_an_earlier_connection(
     connect: Connect, tls_server: ScriptedServer, silent_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_operations._Backoff, "next_delay", Mock(side_effect=Retried))
+    monkeypatch.setattr(_requests.Backoff, "next_delay", Mock(side_effect=Retried))
     with serve() as server:
         server.responses = [response(204, "Connection: close")]
         was_connected = connect(server.url)
@@ -353,12 +357,16 @@ def test_help_shows_the_results_of_operations(client_type: type[Client | AsyncCl
     assert "Generator" not in pydoc.render_doc(client_type)
     assert inspect.signature(client_type.put).return_annotation is Receipt
     assert get_type_hints(client_type.put)["return"] is Receipt
+    assert list(inspect.signature(client_type.expire).parameters) == ["self", "key", "ttl", "only_if"]
+    assert inspect.signature(client_type.expire).return_annotation is bool
 
 
 def test_write_fails_over_if_no_connection_is_established(
     connect: Connect, server: ScriptedServer, silent_address: str
 ) -> None:
-    connect(["http://127.0.0.1:1", f"https://{silent_address}", server.url])("put", "k", "v")
+    connect(["http://127.0.0.1:1", f"https://{silent_address}", server.url], prefer_first=True)(
+        "put", "k", "v"
+    )
     assert len(server.requests) == 1
 
 
@@ -366,9 +374,101 @@ def test_write_fails_over_if_no_connection_is_established(
 def test_write_that_times_out_has_an_unknown_outcome(
     connect: Connect, silent_address: str, value: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_operations, "_GRACE_SECONDS", 0)
+    monkeypatch.setattr(_requests, "_GRACE_SECONDS", 0)
     with pytest.raises(UnknownOutcome):
         connect(f"http://{silent_address}", timeout=0.05)("put", "k", value)
+
+
+@pytest.mark.parametrize("prefer_first", [False, True])
+def test_client_starts_at_a_random_url_and_stays_until_it_fails(
+    connect: Connect, server: ScriptedServer, prefer_first: bool
+) -> None:
+    urls = [f"{server.url}/{name}" for name in "abc"]
+    first_urls = set()
+    # A random start misses one of the URLs with a probability below 1e-10.
+    for _ in range(60):
+        call = connect(urls, prefer_first=prefer_first)
+        server.requests.clear()
+        server.responses = [response(204), problem(503, "unavailable")]
+        for _ in range(3):
+            call("put", "k", "v")
+        first, failed, retried, last = (request.target[1] for request in server.requests)
+        assert first == failed != retried == last
+        first_urls.add(first)
+        call("close")
+    assert first_urls == ({"a"} if prefer_first else {"a", "b", "c"})
+
+
+def test_forked_workers_start_at_different_urls(server: ScriptedServer) -> None:
+    with Client([f"{server.url}/{name}" for name in "ab"]) as client:
+        client.get("k")
+        for _ in range(35):
+            if (child := os.fork()) == 0:
+                try:
+                    random.seed(1)
+                    client.get("k")
+                finally:
+                    os._exit(0)
+            os.waitpid(child, 0)
+    assert {request.target[1] for request in server.requests[1:]} == {"a", "b"}
+
+
+def test_keys_that_do_not_fit_in_a_response_are_requested_from_the_same_gateway(
+    connect: Connect, server: ScriptedServer
+) -> None:
+    entry = json.loads(KEY_DOCUMENT)
+    too_much = {"error": {"status": 429, "code": "too-much", "detail": "full", "hint": None}}
+    server.responses = [
+        response(200, body=json.dumps([entry] + [too_much] * n).encode()) for n in (3, 2, 1, 0)
+    ]
+    call = connect([f"{server.url}/{name}" for name in "ab"])
+    assert [entry.value for entry in call("get_many", ["k"] * 4)] == [b"value"] * 4
+    assert len({request.target for request in server.requests}) == 1
+
+
+def test_bucket_that_rejects_the_idempotency_key_of_a_list_is_asked_again(
+    connect: Connect, server: ScriptedServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call = connect(server.url)
+    server.responses = [problem(409, "not-idempotent"), ONE_RESULT, ONE_RESULT, response(204), ONE_RESULT]
+    call("increment", "k")
+    call("increment", "k")
+    call("put", "k", "v")
+    monkeypatch.setattr(_requests, "time", Mock(monotonic=lambda: time.monotonic() + 60))
+    call("increment", "k")
+    assert ["Idempotency-Key" in it.headers for it in server.requests] == [True, False, False, True, True]
+
+
+def test_lost_list_is_not_repeated_without_its_idempotency_key(
+    connect: Connect, server: ScriptedServer
+) -> None:
+    """While the cluster version rises, one node may apply a list whose header another node rejects."""
+    server.responses = [DISCONNECT, problem(409, "not-idempotent"), ONE_RESULT]
+    with pytest.raises(UnknownOutcome):
+        connect(server.url)("increment", "k")
+
+
+def test_list_of_reads_is_repeated_without_an_idempotency_key(
+    connect: Connect, server: ScriptedServer
+) -> None:
+    server.responses = [DISCONNECT, ONE_RESULT]
+    assert connect(server.url)("contains", "k", "member") is True
+    assert ["Idempotency-Key" in request.headers for request in server.requests] == [False, False]
+
+
+def test_close_ends_an_asyncio_watch(server: ScriptedServer) -> None:
+    async def close_while_watching() -> None:
+        server.responses = [response(200, body=b"v")[:-1]]
+        client = AsyncClient(server.url, timeout=60)
+        loop, received = asyncio.get_running_loop(), asyncio.Event()
+        server.before_response = lambda: loop.call_soon_threadsafe(received.set)
+        watching = asyncio.ensure_future(anext(client.watch()))
+        await received.wait()
+        await client.close()
+        with pytest.raises(Unavailable, match="closed"):
+            await watching
+
+    asyncio.run(close_while_watching())
 
 
 def test_rejection_during_the_upload_is_reported(server: ScriptedServer) -> None:

@@ -103,14 +103,14 @@ class Cluster(FaultCommands):
             self._cleanup = cleanup.pop_all()
 
     def client(self, *nodes: str, timeout: float = 5) -> Client:
-        """Returns a client of the named nodes, or of all nodes. The cluster closes the client.
+        """Returns a client of the named nodes, or of all nodes, that starts at the first node.
 
         A client reaches its nodes even during a network partition. On the minority side, only the consistency
-        level "one" succeeds.
+        level "one" succeeds. The cluster closes the client.
         """
         self._devices.check_nodes(nodes)
         urls = [self.nodes[name].http for name in nodes or self.nodes]
-        return self._cleanup.enter_context(Client(urls, timeout=timeout))
+        return self._cleanup.enter_context(Client(urls, timeout=timeout, prefer_first=True))
 
     def device(self, name: str, *nodes: str, balanced: bool = False, latency: Latency = LATENCY) -> Device:
         """Creates a device. See `Device` for the arguments."""

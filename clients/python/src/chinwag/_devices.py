@@ -13,13 +13,14 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
+from typing import Any
 
 from yarl import URL
 
 from ._errors import Error, Mismatch, UnknownOutcome
 from ._http import ConnectTimeout, Request, Response, TransportError
-from ._operations import Operation, device_links
 from ._pools import CONNECT_SECONDS
+from ._requests import Operation, device_links
 
 Latency = float | tuple[float, float]
 LATENCY = (0.001, 0.005)
@@ -236,40 +237,52 @@ class Device:
     def _is_offline(self) -> bool:
         return time.monotonic() < self._offline_until
 
-    def _carry(self, attempts: Operation[Response]) -> Operation[Response]:
+    def _carry(self, attempts: Operation[list[Any]]) -> Operation[list[Any]]:
         """Sends the attempts at one request over this device's link, and records the request."""
         while self._devices.is_draining:
             yield _POLL_SECONDS
         probability, outage_max = self._disconnects
         if probability and not self._is_offline() and self._random.random() < probability:
             self.offline(self._random.uniform(0, outage_max))
-        index = len(self._devices.requests)
-        record = DeviceRequest(self.name, None, self._devices.timestamp_ns())
-        record.operation = self._devices.running_operation()
-        self._devices.requests.append(record)
+        index, record = self._record_request(None)
         outcome = None
         try:
             while True:
                 action = attempts.send(outcome)
+                # The simulator takes the results of a request from its last attempt. The items that a batch
+                # repeats after a partial success are therefore recorded as another request.
+                if _has_results(outcome):
+                    record.has_failed, record.done_ns = False, self._devices.timestamp_ns()
+                    index, record = self._record_request(record.is_write)
                 if isinstance(action, Request):
                     record.is_write = _is_write(action)
                     record.attempts += 1
                     headers = {**action.headers, ATTEMPT_HEADER: f"{index} {record.attempts}"}
                     outcome = yield from self._attempt(replace(action, headers=headers))
                 else:
+                    outcome = None
                     yield action
         except StopIteration as stop:
-            record.has_failed = False
-            response: Response = stop.value
-            return response
-        except Error as error:
-            record.has_failed = not isinstance(error, Mismatch)
-            if isinstance(error, UnknownOutcome):
+            results: list[Any] = stop.value
+            errors = [result for result in results if isinstance(result, Error)]
+            record.has_failed = (
+                bool(errors) and not isinstance(errors[0], Mismatch) and not _has_results(outcome)
+            )
+            if any(isinstance(error, UnknownOutcome) for error in errors):
                 self._devices.seen.add("unknown outcomes")
-            self._devices.log(self.name, f"raises {type(error).__name__}: {error}")
-            raise
+            if errors:
+                share = f" for {len(errors)} of {len(results)} items" if len(results) > 1 else ""
+                self._devices.log(self.name, f"raises {type(errors[0]).__name__}{share}: {errors[0]}")
+            return results
         finally:
             record.done_ns = self._devices.timestamp_ns()
+
+    def _record_request(self, is_write: bool | None) -> tuple[int, DeviceRequest]:
+        """Records the start of a request. Returns the record and its index."""
+        record = DeviceRequest(self.name, is_write, self._devices.timestamp_ns())
+        record.operation = self._devices.running_operation()
+        self._devices.requests.append(record)
+        return len(self._devices.requests) - 1, record
 
     def _delay(self, sender: str, receiver: str) -> float:
         between_nodes = self._devices.link_delay(sender, receiver) if sender != receiver else 0
@@ -315,7 +328,11 @@ def _is_write(request: Request) -> bool | None:
     path = request.target.partition("?")[0]
     if path.endswith(("/keys", "/watch")):
         return None
-    return request.method != "GET" and not path.endswith("/batch/get")
+    return not request.is_read
+
+
+def _has_results(outcome: object) -> bool:
+    return isinstance(outcome, Response) and outcome.status == 200
 
 
 def _situations(request: Request, outcome: object) -> Iterator[str]:
@@ -351,6 +368,9 @@ def _describe_outcome(request: Request, outcome: object) -> str:
         values = [sibling["value"] for sibling in siblings]
         shown = " | ".join("deleted" if value is None else _shorten(str(value)) for value in values[:3])
         return shown + (f" ({len(values)} siblings)" if len(values) > 1 else "")
+    if outcome.status == 200 and "/batch/" in request.target:
+        if codes := [item["error"]["code"] for item in outcome.json() if "error" in item]:
+            return f"{len(codes)} items failed, the first with {codes[0]}"
     return "ok" if outcome.status < 300 else f"HTTP {outcome.status}"
 
 

@@ -1,6 +1,9 @@
-"""The client's exceptions. After any of them except `UnknownOutcome`, nothing was changed."""
+"""The client's exceptions. Only after `UnknownOutcome` and `BatchError` may something have changed."""
 
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 
 class Error(Exception):
@@ -38,6 +41,9 @@ class Conflict(Error, ValueError):
 class Unavailable(Error):
     """Too few nodes were reachable before the timeout. A retry is safe."""
 
+    # Whether waiting is useless, because the client was closed or its URLs appear to be wrong.
+    _is_permanent = False
+
 
 class Incomplete(Unavailable):
     """Too few replicas responded to guarantee a complete listing."""
@@ -52,10 +58,38 @@ class DiskFull(Unavailable):
 
 
 class UnknownOutcome(Error):
-    """A write may have been applied, or may still be. Read the key before you retry the write."""
+    """A write may have been applied, or may still be. A repeat may apply the write a second time."""
 
     operation: str | None = None
     """The operation id of a register change, for `chinwag register resolve`."""
+
+
+class BatchError(Error):
+    """Some items of `get_many` or `put_many`, or some operations of `apply`, have failed.
+
+    The others have succeeded. `code` and `hint` are those of the first failure.
+    """
+
+    results: Sequence[Any] = ()
+    """The result or the `Error` of every item or operation, in the order of the request."""
+
+    @property
+    def errors(self) -> Mapping[int, Error]:
+        """The errors among `results`, by their index."""
+        return {index: result for index, result in enumerate(self.results) if isinstance(result, Error)}
+
+
+def results_or_raise(results: Sequence[T | Error], noun: str) -> list[T]:
+    """Returns `results`, or raises `BatchError` if any of them is an error. `noun` names one item."""
+    successes = [result for result in results if not isinstance(result, Error)]
+    for index, first in enumerate(results):
+        if isinstance(first, Error):
+            summary = f"{len(results) - len(successes)} of {len(results)} {noun}s failed"
+            message = f"{summary}; {noun} {index} with {type(first).__name__}: {first}"
+            error = BatchError(message, code=first.code, hint=first.hint)
+            error.results = results
+            raise error
+    return successes
 
 
 class BinaryError(Error):
@@ -71,11 +105,14 @@ class BinaryError(Error):
 _HINTS = {
     "context-required": "Call `get` first, and pass the `context` of its result to `delete`.",
     "mismatch": "Another write came first. Call `get`, and decide whether to retry with its `version`.",
-    "not-idempotent": "Omit `idempotency_key`, or use a siblings or register bucket.",
-    "unknown": "Read the key before you repeat the write.",
+    "not-idempotent": (
+        "Omit `idempotency_key`, or use a siblings or register bucket. `apply` accepts the argument only in "
+        "a register bucket, with cluster version 0.5."
+    ),
+    "unknown": "Repeat the write only with its `idempotency_key`, or if applying it twice is harmless.",
     "wrong-kind": (
-        "Use `context` only in a siblings bucket, `cas` only in a register bucket, and counters, sets, "
-        "hashes and `expire` only in a typed bucket."
+        "Use `context` only in a siblings bucket, `cas` and conditions only in a register bucket, sets and "
+        "hashes only in a typed bucket, and `apply`, `increment` and `expire` in a register or typed bucket."
     ),
 }
 

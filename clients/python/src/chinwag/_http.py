@@ -18,6 +18,7 @@ class Request:
     body: bytes | None
     timeout: float
     """The seconds that a connected pool waits for the gateway."""
+    is_read: bool
     is_long_poll: bool
 
 
