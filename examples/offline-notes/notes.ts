@@ -14,6 +14,9 @@ function decode(values: string[]): Y.Doc {
 
 const encode = (document: Y.Doc) => toBase64(Y.encodeStateAsUpdate(document));
 
+/** Returns the text of one version of a note. */
+export const textOf = (value: string) => decode([value]).getText().toString();
+
 const YJS: DataType = {
   merge: (values) => encode(decode(values)),
   includes: (value, other) => Y.equalSnapshots(Y.snapshot(decode([value])), Y.snapshot(decode([value, other]))),
@@ -31,7 +34,7 @@ export class Notebook extends LocalCopy {
   /** Returns the text of a note, unless the note was deleted. */
   read(id: string): string | undefined {
     const item = this.get(id);
-    return item && item.pending !== "delete" && !item.isMissing ? decode([item.value]).getText().toString() : undefined;
+    return item && item.pending !== "delete" && !item.isMissing ? textOf(item.value) : undefined;
   }
 
   /** Creates or changes a note, or restores a missing one. Give each new note a new id. */

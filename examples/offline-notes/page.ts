@@ -1,9 +1,9 @@
-// The web page. The parameter `device` of its URL names the copy in localStorage, and `node` is the URL of a node.
+// The web page. The parameter `device` of its URL names the copy in localStorage. `node` and `url` are the name and the URL of a node.
 
 import { simpleDiffString } from "lib0/diff";
 import createClient from "openapi-fetch";
 import type { paths } from "./api.js";
-import { Notebook } from "./notes.js";
+import { Notebook, textOf } from "./notes.js";
 import type { LocalStore } from "./sync.js";
 
 const RETRY_MS = 1000;
@@ -12,7 +12,9 @@ const TYPING_MS = 300;
 
 const parameters = new URLSearchParams(location.search);
 const device = parameters.get("device") ?? "phone";
-const offline = document.querySelector("input")!;
+const baseUrl = parameters.get("url") ?? "http://127.0.0.1:8001";
+const offline = document.querySelector<HTMLInputElement>("#offline")!;
+const holdWrites = document.querySelector<HTMLInputElement>("#hold")!;
 const list = document.querySelector("main")!;
 
 const store: LocalStore = {
@@ -21,13 +23,37 @@ const store: LocalStore = {
   delete: (name) => localStorage.removeItem(`${device}/${name}`),
   keys: () => Object.keys(localStorage).flatMap((it) => (it.startsWith(`${device}/`) ? it.slice(device.length + 1) : [])),
 };
-const client = createClient<paths>({
-  baseUrl: parameters.get("node") ?? "http://127.0.0.1:8001",
-  fetch: (request) => (offline.checked ? Promise.reject(new Error("Offline")) : fetch(request)),
-});
-const notebook = new Notebook(client, store);
+const notebook = new Notebook(createClient<paths>({ baseUrl, fetch: fetchWithFaults }), store);
 let waiting = new AbortController();
 let connection = "Connecting";
+
+/** A held write keeps its old context, so it becomes a sibling of the writes that other devices make meanwhile. */
+async function fetchWithFaults(request: Request): Promise<Response> {
+  if (request.method !== "GET" && holdWrites.checked) {
+    connection = "Holding a write";
+    render();
+    await new Promise((resolve) => holdWrites.addEventListener("change", resolve, { once: true }));
+  }
+  if (offline.checked) throw new Error("Offline");
+  return fetch(request);
+}
+
+/** Shows the versions of a merge below the note, until the next merge or edit. */
+function showMerge(id: string, siblings: string[], unsent?: string): void {
+  render();
+  const labelOf = (index: number) => (siblings.length > 1 ? `Sibling ${index + 1}` : "In the cluster");
+  const versions = siblings.map((value, index) => ({ label: labelOf(index), value }));
+  if (unsent !== undefined) versions.push({ label: `Unsent on the ${device}`, value: unsent });
+  const element = (tag: string, textContent: string) => Object.assign(document.createElement(tag), { textContent });
+  document.getElementById(`note-${id}`)?.querySelector("aside")!.replaceChildren(
+    element("p", `Merged at ${new Date().toLocaleTimeString()} from these concurrent versions:`),
+    ...versions.map(({ label, value }) => {
+      const figure = document.createElement("figure");
+      figure.append(element("figcaption", label), element("pre", textOf(value)));
+      return figure;
+    }),
+  );
+}
 
 function afterLocalChange(): void {
   waiting.abort();
@@ -40,6 +66,7 @@ function createCard(id: string): HTMLElement {
   const [restore, remove] = card.querySelectorAll("button");
   card.id = `note-${id}`;
   area.oninput = () => {
+    card.querySelector("aside")!.replaceChildren();
     notebook.edit(id, (text) => {
       const { index, remove, insert } = simpleDiffString(text.toString(), area.value);
       text.delete(index, remove);
@@ -70,6 +97,7 @@ function render(): void {
 }
 
 document.title = document.querySelector("h1")!.textContent = `Notes on the ${device}`;
+document.querySelector("#node")!.textContent = `This window uses node ${parameters.get("node") ?? "a"} at ${baseUrl}.`;
 document.querySelector("button")!.onclick = () => {
   notebook.edit(`${Date.now()}-${crypto.randomUUID()}`, () => {});
   afterLocalChange();
@@ -77,6 +105,7 @@ document.querySelector("button")!.onclick = () => {
 offline.onchange = afterLocalChange;
 // Another window of the same device has changed the storage.
 window.onstorage = notebook.onChange = render;
+notebook.onMerge = showMerge;
 render();
 
 for (;;) {

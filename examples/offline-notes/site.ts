@@ -15,8 +15,8 @@ export async function startSite() {
   const origin = `http://127.0.0.1:${(await bundler.serve({ host: "127.0.0.1", port: 0 })).port}`;
   const cluster = await Cluster.start("--http-allow-origin", origin);
   return {
-    phone: `${origin}/?device=phone&node=${cluster.nodes.a.http}`,
-    laptop: `${origin}/?device=laptop&node=${cluster.nodes.b.http}`,
+    phone: `${origin}/?device=phone&node=a&url=${cluster.nodes.a.http}`,
+    laptop: `${origin}/?device=laptop&node=b&url=${cluster.nodes.b.http}`,
     stop: () => Promise.all([bundler.dispose(), cluster.stop()]),
   };
 }

@@ -44,6 +44,8 @@ const RAW_BODY = { bodySerializer: (text: unknown) => text, headers: { "Content-
 export class LocalCopy {
   /** Receives a call after each batch of changes from the cluster. */
   onChange = () => {};
+  /** Receives the concurrent versions of each merge: the cluster's siblings, and any edit that the cluster lacks. */
+  onMerge = (_id: string, _siblings: string[], _unsent?: string) => {};
   private lastSync: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -132,6 +134,8 @@ export class LocalCopy {
     let pending: Item["pending"] = this.type.includes(remote, value) ? undefined : "put";
     if (local?.pending === "delete" && this.type.includes(local.value, remote)) pending = "delete";
     this.update(id, { value, context, pending, unconfirmed: undefined, refusal: undefined, isMissing: false });
+    const unsent = local && pending === "put" && !this.type.includes(local.value, remote) ? local.value : undefined;
+    if (values.length > 1 || unsent !== undefined) this.onMerge(id, values, unsent);
   }
 
   /** Marks the keys that the watch has not reported since its last reset. */
