@@ -105,6 +105,10 @@ def test_unsupported_operation_is_refused_as_a_whole(sim: BlockingSimulation) ->
         with pytest.raises(Refused) as refused:
             client.apply("key", ops.put("v"), operation)
         assert refused.value.code == "wrong-kind" and not client.get("key")
+    with pytest.raises(Refused, match="hint: .*`loose_conditions`"):
+        typed.put_if("key", "v", if_exists=False)
+    with pytest.raises(Refused, match="hint: .*`version` only in a register"):
+        typed.apply("key", ops.increment(), version=1)
     with pytest.raises(Refused, match="Omit `idempotency_key`"):
         typed.apply("key", ops.increment(), idempotency_key="1")
 

@@ -75,7 +75,9 @@ def _send_list(
         if idempotency_key is not None or all(document["op"] != "increment" for document in documents):
             raise
         hint = "If you repeat the increment, it may count twice."
-        raise UnknownOutcome(*error.args, code=error.code, hint=hint) from None
+        hinted = UnknownOutcome(*error.args, code=error.code, hint=hint)
+        hinted.operation = error.operation
+        raise hinted from None
 
 
 def _single(

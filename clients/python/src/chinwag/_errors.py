@@ -110,17 +110,19 @@ _HINTS = {
         "a register bucket, with cluster version 0.5."
     ),
     "unknown": "Repeat the write only with its `idempotency_key`, or if applying it twice is harmless.",
-    "wrong-kind": (
-        "Use `context` only in a siblings bucket, `cas` and conditions only in a register bucket, sets and "
-        "hashes only in a typed bucket, and `apply`, `increment` and `expire` in a register or typed bucket."
-    ),
 }
+# Replaces the hint of `wrong-kind` that names headers. The other hints of that code suit this client.
+_WRONG_HEADER_HINT = (
+    "Use `context` only in a siblings bucket, and `cas` or `version` only in a register bucket."
+)
 
 
 def error_from_problem(problem: dict[str, Any]) -> Error:
     error_types = {412: Mismatch, 408: Unavailable, 429: Unavailable, 503: Unavailable, 504: UnknownOutcome}
     code = problem["code"]
     hint = _HINTS.get(code, problem["hint"])
+    if code == "wrong-kind" and "If-Match" in (hint or ""):
+        hint = _WRONG_HEADER_HINT
     special_types = {"overloaded": Overloaded, "disk-full": DiskFull}
     error_type = special_types.get(code) or error_types.get(problem["status"], Refused)
     error = error_type(problem["detail"], code=code, hint=hint)
