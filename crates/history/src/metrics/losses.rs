@@ -156,7 +156,7 @@ struct KeyLosses<'a> {
     key: &'a str,
     order: &'a WriteOrder<'a>,
     evidence: Option<LossEvidence<'a>>,
-    is_mergeable: bool,
+    model: DataModel,
     /// `None` unless a put overwrites the key's value.
     overwrites: Option<Overwrites<'a>>,
     /// For a key with siblings, the earliest send time of a write that has certainly superseded each write, and of one that may have.
@@ -201,7 +201,7 @@ impl<'a> KeyLosses<'a> {
             key,
             order,
             evidence,
-            is_mergeable: model.is_mergeable(),
+            model,
             overwrites,
             superseded_ns: if model == DataModel::Siblings {
                 superseded_ns(order, &kept)
@@ -258,7 +258,7 @@ impl<'a> KeyLosses<'a> {
         let was_read_later =
             |other: WriteIndex| other != index && self.last_read_ns[other as usize] > write.done;
         write.kind == OperationKind::Delete
-            && !self.is_mergeable
+            && !self.model.is_mergeable()
             && self.evidence.is_some_and(|it| !it.disk_losses.is_empty())
             && self.order.visible_to_write(index).iter().any(was_read_later)
     }
@@ -269,7 +269,7 @@ impl<'a> KeyLosses<'a> {
         let version = self.order.write(index).dot.map(|dot| (self.key.to_owned(), dot));
         let losses = self.evidence.map(|it| it.disk_losses).unwrap_or_default();
         let mut last_copies = losses.iter().filter_map(|loss| loss.last_copies.as_ref());
-        self.is_mergeable
+        self.model == DataModel::Set
             && last_copies.any(|copies| version.as_ref().is_some_and(|version| copies.contains(version)))
     }
 
@@ -291,7 +291,7 @@ impl<'a> KeyLosses<'a> {
         let losses = all_losses.iter().filter(|loss| (start_ns..end_ns).contains(&loss.at_ns));
         // In a counter or a set, a later version of the same actor includes the write.
         let included_in = |dot: RecordedDot| {
-            let last = if self.is_mergeable { RecordedDot { seq: u64::MAX, ..dot } } else { dot };
+            let last = if self.model.is_mergeable() { RecordedDot { seq: u64::MAX, ..dot } } else { dot };
             (self.key.to_owned(), dot)..=(self.key.to_owned(), last)
         };
         let mut had_last_copy = losses
