@@ -257,7 +257,7 @@ async fn schemathesis_finds_nothing() {
     // A generated timeout of a few milliseconds would rightly cause status 504 on a busy machine.
     let settings = "parameters = { 'query.wait' = '10ms', 'query.timeout' = '30s' }
         [[operations]]
-        include-method = ['PUT', 'DELETE']
+        include-method = ['PUT', 'POST', 'DELETE']
         generation.allow-extra-parameters = false";
     std::fs::write(cluster.path("schemathesis.toml"), settings).unwrap();
     for phases in ["examples,coverage", "fuzzing,stateful"] {

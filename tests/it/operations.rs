@@ -107,7 +107,8 @@ async fn through_rust(client: &Client, key: &str, row: &Row) -> String {
 
 async fn through_http(cluster: &TestCluster, kind: &str, key: &str, row: &Row) -> String {
     let response = post(cluster, kind, &format!("keys/{key}"), &row.http).await;
-    let results = response["results"].as_array().map_or(std::slice::from_ref(&response), Vec::as_slice);
+    let results =
+        response["results"].as_array().map_or_else(|| std::slice::from_ref(&response), Vec::as_slice);
     summary(
         results.iter().map(|it| it["result"].as_i64().ok_or_else(|| it["code"].as_str().unwrap().to_owned())),
     )

@@ -63,7 +63,7 @@ impl<'a> Apply<'a> {
         }
         // A node rejects a typed write if the bucket has another kind, so such a write needs no lookup.
         let is_typed_write = !self.is_read() && self.check(BucketKind::Typed).is_ok();
-        let assumed = self.client.known_kind().or(is_typed_write.then_some(BucketKind::Typed));
+        let assumed = self.client.known_kind().or_else(|| is_typed_write.then_some(BucketKind::Typed));
         let rejection = match assumed {
             Some(kind) => match self.send_to(kind).await {
                 Err(error) if error.code() == ErrorCode::WrongKind => Some(error),

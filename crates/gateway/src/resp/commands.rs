@@ -122,14 +122,14 @@ impl DataCommand {
     }
 
     fn read_each(keys: Vec<Bytes>, format: FormatMany) -> Self {
-        Self::Keys(keys.into_iter().map(|key| (key, TypedOp::Read.into())).collect(), format)
+        Self::Keys(keys.into_iter().map(|key| (key, TypedOp::Read)).collect(), format)
     }
 
     /// Returns a command that writes several keys. Only the last write of a repeated key is sent.
     fn write_each(writes: impl DoubleEndedIterator<Item = (Bytes, TypedOp)>, format: FormatMany) -> Self {
         let mut seen = BTreeSet::new();
         let last_writes = Vec::from_iter(writes.rev().filter(|(key, _)| seen.insert(key.clone())));
-        Self::Keys(last_writes.into_iter().rev().map(|(key, write)| (key, write.into())).collect(), format)
+        Self::Keys(last_writes.into_iter().rev().collect(), format)
     }
 }
 

@@ -103,7 +103,7 @@ async fn flush(
     let mut listing = FullListing::new(Glob::any());
     while let Some(page) = listing.next_page(backend).await? {
         for keys in page.chunks(if backend.login.is_ordered { 1 } else { DELETE_BATCH }) {
-            let deletes = keys.iter().map(|key| (key.clone(), TypedOp::Delete.into())).collect();
+            let deletes = keys.iter().map(|key| (key.clone(), TypedOp::Delete)).collect();
             apply_each(backend, deletes, memory).await?;
             *has_deleted = true;
             backend.deadline = Instant::now() + COMMAND_TIMEOUT;
@@ -123,7 +123,7 @@ async fn scan(backend: &Backend, options: ScanOptions, memory: &mut MemoryCharge
     })?;
     let mut page = list(backend, &options.pattern, after, options.count.min(PAGE_KEYS_MAX)).await?;
     if let Some(wanted) = options.type_name {
-        let reads = page.keys.iter().map(|key| (key.clone(), TypedOp::Read.into())).collect();
+        let reads = page.keys.iter().map(|key| (key.clone(), TypedOp::Read)).collect();
         let mut values = apply_each(backend, reads, memory).await?.into_iter();
         page.keys.retain(|_| match values.next() {
             Some(TypedReply::Value(Some(value), _)) => {

@@ -311,7 +311,7 @@ fn metrics_of_late_clients_match_planted_conflicts_deletes_and_stalls() {
         fixture.expect("storage_keys", Exactly(40.0));
 
         fixture.cluster.pause("a", Duration::from_secs(2));
-        all.bucket("lww").put_many(["1", "2", "3"].map(|key| (key, "value", None))).await.unwrap();
+        all.bucket("lww").put_many(["1", "2", "3"].map(|key| (key, "value", None))).await.unwrap_err();
         sleep(Duration::from_secs(3)).await;
         fixture.begin_case("a", "Three `lww` puts wait during a pause of 2 s").await;
         fixture.expect("transport_stalled_writes_total", Exactly(3.0));

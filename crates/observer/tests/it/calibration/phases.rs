@@ -112,7 +112,8 @@ fn replicas_agree_once_the_last_delayed_write_has_arrived() {
     );
     let case = "Without repair: the keys that were written while a node was down";
     table.row("unconverged.keys", case, written(&results.history), summary.unconverged.unwrap().keys as f64);
-    let results = simulate(&text.replace(", { at = '2s', restart = 'node2' }", ""), 1);
+    let without_restart = text.replace(", { at = '2s', restart = 'node2' }", "");
+    let results = simulate(&without_restart.replace(", writes_until = 'last_heal'", ""), 1);
     let case = "The same, if that node stays down";
     let UnconvergedKeys { keys, of: all_keys, .. } = results.unconverged.unwrap();
     table.row("unconverged.keys", case, written(&results.history), keys as f64);
