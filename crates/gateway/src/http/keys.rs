@@ -105,10 +105,14 @@ pub(crate) fn max_staleness(call: &ApiCall) -> Result<MaxStaleness, Problem> {
     Ok(call.query("max_staleness")?.map(|MaxStalenessParameter(limit)| limit).unwrap_or_default())
 }
 
+/// Returns the time that the cluster may take for one request.
+pub(crate) fn timeout(call: &ApiCall) -> Result<Duration, Problem> {
+    call.remaining(call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration))
+}
+
 /// Returns a client for the request's bucket, configured from the query, and the bucket's kind.
 pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), Problem> {
-    let timeout = call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration);
-    let timeout = call.remaining(timeout)?;
+    let timeout = timeout(call)?;
     let consistency = call.query("consistency")?.unwrap_or_default();
     let strict = call.flag("strict")?;
     let settings = &call.gateway.settings;

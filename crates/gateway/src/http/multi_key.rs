@@ -16,9 +16,10 @@ use hyper::http::HeaderName;
 use hyper::http::header::{ACCEPT, CONTENT_TYPE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::call::{ApiCall, HandlerResult};
-use super::keys::{DurationParameter, SESSION, TtlParameter, client_for, max_staleness};
+use super::keys::{DurationParameter, SESSION, TtlParameter, client_for, max_staleness, timeout};
 use super::memory::{read_within_memory, reserve_for_watch};
 use super::problem::{Code, Problem};
 use super::register_change::{ChangeHeaders, DecidedChange, unsupported_header};
@@ -100,6 +101,16 @@ fn parse_batch<T: serde::de::DeserializeOwned>(call: &ApiCall) -> Result<Vec<T>,
     Ok(items)
 }
 
+/// Fails once the batch's timeout has passed. Each item has a timeout of its own, so a long batch would otherwise outlast its client,
+/// which would lose all results.
+fn check_start(latest_start: Instant) -> Result<(), Problem> {
+    if Instant::now() <= latest_start {
+        return Ok(());
+    }
+    Err(Problem::new(Code::TooMuch, "the batch's timeout has passed before this item could start")
+        .with_hint("send this item again in another batch"))
+}
+
 pub(crate) async fn list(call: ApiCall) -> HandlerResult {
     let [prefix, after] = ["prefix", "after"].map(|name| call.query_bytes(name).unwrap_or_default());
     let limit = call.query("limit")?.unwrap_or(PAGE_KEYS_MAX);
@@ -133,7 +144,9 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
             .with_hint("request this key again in another batch")
     };
     // The first key waits for memory, so that every batch makes progress.
+    let latest_start = Instant::now() + timeout(&call)?;
     let read_item = async |index: usize| {
+        check_start(latest_start)?;
         let key = &keys[index];
         let read = || async {
             if reads_registers {
@@ -220,6 +233,11 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
         }))
     };
     let puts = puts.into_iter().map(prepare).collect::<Result<Vec<_>, _>>()?;
+    let latest_start = Instant::now() + timeout(call)?;
+    let puts = Vec::from_iter(puts.into_iter().map(|put| async move {
+        check_start(latest_start)?;
+        put.await
+    }));
     let results: Vec<_> = stream::iter(puts).buffered(BATCH_PUT_CONCURRENCY).collect().await;
     let items =
         results.into_iter().map(|result| result.map_or_else(|error| Item::Failed { error }, Item::Done));

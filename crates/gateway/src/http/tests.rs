@@ -9,7 +9,9 @@ use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, OperationId};
 use chinwag_protocol::auth::{AccessToken, Authorizer};
 use chinwag_protocol::memory::MemoryPool;
-use chinwag_protocol::wire::{ErrorResponse, GetResponse, Request, RequestHandler, Response, WireSibling};
+use chinwag_protocol::wire::{
+    ErrorResponse, GetResponse, PutRequest, Request, RequestHandler, Response, WireSibling,
+};
 use h2::client::{ResponseFuture, SendRequest};
 use hyper::http;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -29,7 +31,7 @@ use crate::shared::state::GatewayState;
 use crate::shared::test_support::create_token;
 
 /// A fake node with the buckets `b`, `l` and `r`. Its requests time out, with these exceptions: a get of `large`
-/// succeeds, a get of `slow` takes 9 s, a get of `never` gets no response, a strict get fails with a hint,
+/// succeeds, a get or put of `slow` takes 9 s, a get of `never` gets no response, a strict get fails with a hint,
 /// a get of `busy` is rejected as overloaded, and the register `down` is unavailable.
 #[derive(Debug)]
 struct FakeNode;
@@ -57,7 +59,7 @@ impl RequestHandler for FakeNode {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
             }
-            Request::Get { key, .. } if key == "slow" => {
+            Request::Get { key, .. } | Request::Put(PutRequest { key, .. }) if key == "slow" => {
                 tokio::spawn(async move {
                     sleep(Duration::from_secs(9)).await;
                     sender.send(Response::Get(GetResponse::default()))
@@ -272,6 +274,34 @@ async fn only_the_rejection_of_a_request_that_ignores_retry_after_is_delayed() {
             while stream.read_u8().await.unwrap() != b'}' {}
         }
         assert_eq!(sent_at.elapsed().as_millis(), expected_ms, "{count} of {key} after {pause_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_starts_no_item_after_its_timeout() {
+    for (path, item, concurrency) in
+        [("get", r#""slow""#, 16), ("put", r#"{"key": "slow", "value": ""}"#, 32)]
+    {
+        let body = format!("[{}]", [item; 100].join(","));
+        let headers = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+        let line = format!("POST /v1/buckets/l/batch/{path}?timeout=10s");
+        let (_, response) = request_from(&gateway(false), 1, &line, &headers, &body).await;
+        assert_eq!(response.matches("too-much").count(), 100 - 2 * concurrency, "{response}");
+    }
+}
+
+#[tokio::test]
+async fn null_condition_is_rejected() {
+    for operation in [
+        r#""set", "value": "v", "if_value""#,
+        r#""set", "value": "v", "if_exists""#,
+        r#""delete", "unless_value""#,
+    ] {
+        let body = format!(r#"{{"op": {operation}: null}}"#);
+        let headers = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+        let (status, response) =
+            request_from(&gateway(false), 1, "POST /v1/buckets/r/keys/k", &headers, &body).await;
+        assert!(status == 400 && response.contains("cannot be null"), "{response}");
     }
 }
 

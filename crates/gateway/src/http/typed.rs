@@ -70,22 +70,27 @@ pub(crate) enum TypedOperation {
         #[serde(default)]
         keep_ttl: bool,
         /// Writes only if the key exists (true), or only if it does not (false). A typed bucket needs the setting `loose_conditions`.
-        #[serde(default)]
+        #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
+        #[schemars(with = "bool")]
         if_exists: Option<bool>,
         /// Writes only if the register has this value.
-        #[serde(default)]
+        #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
+        #[schemars(with = "JsonBytes")]
         if_value: Option<JsonBytes>,
         /// Writes only if the register has another value, or none.
-        #[serde(default)]
+        #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
+        #[schemars(with = "JsonBytes")]
         unless_value: Option<JsonBytes>,
     },
     /// Deletes the key. The result is 1, or 0 if the key does not exist or the condition does not hold.
     Delete {
         /// Deletes only if the register has this value.
-        #[serde(default)]
+        #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
+        #[schemars(with = "JsonBytes")]
         if_value: Option<JsonBytes>,
         /// Deletes only if the register has another value.
-        #[serde(default)]
+        #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
+        #[schemars(with = "JsonBytes")]
         unless_value: Option<JsonBytes>,
     },
     /// Adds to a counter, which starts at 0. The result is the new value.
@@ -115,7 +120,8 @@ pub(crate) enum TypedOperation {
         /// The time to live, such as `30m`, or `off` for no expiry.
         #[schemars(with = "String", regex(pattern = TTL_PATTERN))]
         ttl: TtlParameter,
-        #[serde(default)]
+        #[serde(default, deserialize_with = "condition", skip_serializing_if = "Option::is_none")]
+        #[schemars(with = "ExpiryRule")]
         only_if: Option<ExpiryRule>,
     },
 }
@@ -143,6 +149,15 @@ impl From<ExpiryRule> for ExpiryCondition {
             ExpiryRule::Earlier => Self::Earlier,
         }
     }
+}
+
+/// Reads a condition, which must not be null. `get` returns null for an absent key, and a write that expects that result must not
+/// become unconditional.
+fn condition<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    let null = || {
+        D::Error::custom("a condition cannot be null; to expect an absent key, send `\"if_exists\": false`")
+    };
+    Option::deserialize(deserializer)?.map(Some).ok_or_else(null)
 }
 
 /// Reads an integer as JSON Schema defines it, which includes `5.0`.
@@ -269,9 +284,8 @@ pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
     };
     let operations = operations.into_iter().map(TypedOperation::decode).collect::<Result<Vec<_>, _>>()?;
     let is_read = operations.iter().all(TypedOp::is_read);
-    if !is_read {
-        call.principal.require("apply", Permission::SomeKeys(AccessLevel::Write, &call.bucket()))?;
-    }
+    let level = if is_read { AccessLevel::Read } else { AccessLevel::Write };
+    call.principal.require("apply", Permission::Keys { level, bucket: &call.bucket(), prefix: &key })?;
     let mut bucket_client = BucketClient::for_change(&call, &headers, Some(&call.body)).await?;
     let kind = bucket_client.kind;
     check_operations(&operations, &call.bucket(), kind, kind.is_typed())
