@@ -1,6 +1,6 @@
 //! Tests of the losses after wiped disks, and of the phases in which measures are counted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_history::history::OperationKind;
 use chinwag_observer::experiment::{ExperimentResults, RunOptions};
@@ -39,23 +39,28 @@ fn probes_lose_the_last_write_of_each_key_on_the_lost_disk() {
 }
 
 #[test]
-fn later_changes_of_a_set_do_not_hide_the_adds_on_a_lost_disk() {
+fn later_changes_of_a_set_do_not_hide_the_removals_on_a_lost_disk() {
     let results = simulate(
         "replication.r = 1
-         workload = { workload = 'sets', rate = 600, records = 1, routing = 'pinned' }
-         step = [{ at = '0s', partition = [['node0'], ['node1', 'node2']] },
+         workload = { workload = 'sets', rate = 200, records = 10, routing = 'pinned' }
+         step = [{ at = '500ms', partition = [['node0'], ['node1', 'node2']] },
                  { at = '1s', crash = { node = 'node0', lose_disk = true } },
                  { at = '1s', heal = true }, { at = '1s', restart = 'node0' }]",
     );
-    let isolated = results
-        .history
-        .operations
+    let (operations, isolation) = (&results.history.operations, 500_000_000..1_000_000_000);
+    let isolated = operations
         .iter()
-        .filter(|it| it.is_acknowledged_write() && it.node == "node0" && it.sent < 1_000_000_000);
+        .filter(|it| it.is_acknowledged_write() && it.node == "node0" && isolation.contains(&it.sent));
     let latest = BTreeMap::from_iter(isolated.map(|write| (&write.value, write.kind)));
     let adds = latest.values().filter(|&&kind| kind == OperationKind::Put).count() as u64;
+    let read_later = operations.iter().filter(|it| it.sent > isolation.end).flat_map(|it| &it.returned);
+    let read_later = BTreeSet::from_iter(read_later.map(|version| &version.value));
+    let undone_removals =
+        read_later.iter().filter(|&member| latest.get(member) == Some(&OperationKind::Delete)).count() as u64;
+    assert!(adds > 0 && undone_removals > 0);
     let lost = figure(&results, Measure::LostToDisk, None);
-    assert!(adds > 0 && lost.count.unwrap() + lost.uncertain >= adds, "{adds} and {lost:?}");
+    let (certain, all) = (lost.count.unwrap(), adds + undone_removals);
+    assert!(adds <= certain && all <= certain + lost.uncertain, "{adds}, {undone_removals} and {lost:?}");
 }
 
 #[test]
