@@ -16,7 +16,7 @@ use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
 use chinwag_protocol::auth::{AccessLevel, Permission, Principal};
 use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge};
-use chinwag_protocol::stall::WriteScope;
+use chinwag_protocol::stall::{UNREAD_MAX, WriteScope};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as HttpBody;
 use hyper::http::HeaderName;
@@ -24,6 +24,7 @@ use hyper::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use percent_encoding::{percent_decode, percent_decode_str};
+use tokio::time::sleep;
 use tokio::time::timeout;
 
 use super::memory::reserve;
@@ -124,17 +125,20 @@ impl ApiCall {
         self.age.check(&self.gateway.stalls, scope).map_err(|error| Problem::from_write_error(error.into()))
     }
 
-    /// Returns the part of `timeout` that the wait for the connection's turn has left. Fails if that is less than half.
-    pub(crate) fn remaining(&self, timeout: Duration) -> Result<Duration, Problem> {
+    /// Returns the part of `timeout` that the wait for the connection's turn has left. Fails if that wait has taken half of the
+    /// timeout, or over a second.
+    ///
+    /// Like the node's gate, the method delays a rejection until three quarters of the timeout. The clients would otherwise send
+    /// their next requests so soon that every connection waited too long for its turn.
+    pub(crate) async fn remaining(&self, timeout: Duration) -> Result<Duration, Problem> {
         let wait = self.age.turn_wait;
-        if wait > timeout / 2 {
-            let detail = format!(
-                "the server has more requests than it can read, and is {} ms behind",
-                wait.as_millis()
-            );
-            return Err(Problem::new(Code::Overloaded, detail));
+        if wait <= UNREAD_MAX.min(timeout / 2) {
+            return Ok(timeout.saturating_sub(wait));
         }
-        Ok(timeout.saturating_sub(wait))
+        Box::pin(self.gateway.stop.run_until_cancelled(sleep((timeout / 4 * 3).saturating_sub(wait)))).await;
+        let detail =
+            format!("the server has more requests than it can read, and is {} ms behind", wait.as_millis());
+        Err(Problem::new(Code::Overloaded, detail))
     }
 
     /// Returns the kind of `bucket`, which is fetched through `client` unless it is cached.

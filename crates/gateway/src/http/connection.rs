@@ -114,7 +114,7 @@ pub(crate) async fn serve(
         connection.as_mut().graceful_shutdown();
         tokio::select! { biased; _ended = connection => {}, () = this.idle_timeout() => {} }
     });
-    this.gateway.turns.run(&this.backlog, serving).await;
+    this.gateway.turns.run(&this.backlog, || this.activity.lock().in_flight > 0, serving).await;
 }
 
 impl PendingResponse {

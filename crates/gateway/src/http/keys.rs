@@ -106,13 +106,14 @@ pub(crate) fn max_staleness(call: &ApiCall) -> Result<MaxStaleness, Problem> {
 }
 
 /// Returns the time that the cluster may take for one request.
-pub(crate) fn timeout(call: &ApiCall) -> Result<Duration, Problem> {
+pub(crate) async fn timeout(call: &ApiCall) -> Result<Duration, Problem> {
     call.remaining(call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration))
+        .await
 }
 
 /// Returns a client for the request's bucket, configured from the query, and the bucket's kind.
 pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), Problem> {
-    let timeout = timeout(call)?;
+    let timeout = timeout(call).await?;
     let consistency = call.query("consistency")?.unwrap_or_default();
     let strict = call.flag("strict")?;
     let settings = &call.gateway.settings;

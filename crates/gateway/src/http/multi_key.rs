@@ -144,7 +144,7 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
             .with_hint("request this key again in another batch")
     };
     // The first key waits for memory, so that every batch makes progress.
-    let latest_start = Instant::now() + timeout(&call)?;
+    let latest_start = Instant::now() + timeout(&call).await?;
     let read_item = async |index: usize| {
         check_start(latest_start)?;
         let key = &keys[index];
@@ -233,7 +233,7 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
         }))
     };
     let puts = puts.into_iter().map(prepare).collect::<Result<Vec<_>, _>>()?;
-    let latest_start = Instant::now() + timeout(call)?;
+    let latest_start = Instant::now() + timeout(call).await?;
     let puts = Vec::from_iter(puts.into_iter().map(|put| async move {
         check_start(latest_start)?;
         put.await

@@ -306,22 +306,22 @@ async fn null_condition_is_rejected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_a_turn_counts_towards_the_timeout_and_the_stall_rule() {
+async fn long_wait_for_a_turn_causes_a_rejection_at_three_quarters_of_the_timeout() {
     let gateway = gateway(false);
     // The fake node has no outcome for a request that reaches it.
-    for (line, wait_ms, expected) in [
-        ("GET /v1/buckets/l/keys/k?timeout=300ms", 140, "the member's reason"),
-        ("GET /v1/buckets/l/keys/k?timeout=300ms", 160, "is 160 ms behind"),
-        ("GET /v1/buckets/l/keys/k", 1100, "the member's reason"),
-        ("PUT /v1/buckets/l/keys/k", 900, "the member's reason"),
-        ("PUT /v1/buckets/l/keys/k", 1100, "could not read this connection for over a second"),
+    for (line, wait_ms, expected, elapsed_ms) in [
+        ("GET /v1/buckets/l/keys/k?timeout=300ms", 140, "the member's reason", 140),
+        ("GET /v1/buckets/l/keys/k?timeout=300ms", 160, "is 160 ms behind", 225),
+        ("PUT /v1/buckets/l/keys/k", 900, "the member's reason", 900),
+        ("PUT /v1/buckets/l/keys/k", 1100, "is 1100 ms behind", 3750),
     ] {
-        let turns = gateway.turns.occupy().await;
+        let (turns, began) = (gateway.turns.occupy().await, Instant::now());
         let ((_, response), ()) = tokio::join!(biased; send_request(&gateway, line, "A: b"), async {
             sleep(Duration::from_millis(wait_ms)).await;
             drop(turns);
         });
         assert!(response.contains(expected), "{line} after {wait_ms} ms: {response}");
+        assert_eq!(began.elapsed().as_millis(), elapsed_ms, "{line} after {wait_ms} ms");
     }
 }
 

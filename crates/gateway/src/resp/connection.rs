@@ -73,7 +73,8 @@ pub(crate) async fn serve(
         rng: Xoshiro256PlusPlus::seed_from_u64(seed),
     };
     let backlog = connection.transport.backlog().clone();
-    gateway.turns.run(&backlog, pin!(connection.run())).await;
+    // A pipeline reads further commands whenever it writes replies, so each of its steps needs a turn.
+    gateway.turns.run(&backlog, || false, pin!(connection.run())).await;
 }
 
 /// Returns a future that resolves when the gateway stops, the login becomes invalid, or the client has taken too

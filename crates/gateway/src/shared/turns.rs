@@ -26,12 +26,18 @@ impl ConnectionTurns {
         Self(shares_node_thread.then(|| Semaphore::new(TURNS_MAX as usize)))
     }
 
-    /// Runs `connection`, which waits for a turn whenever it has been woken. Each wait is recorded in `backlog`.
-    pub(crate) async fn run(&self, backlog: &Backlog, mut connection: Pin<&mut impl Future<Output = ()>>) {
+    /// Runs `connection`, which waits for a turn whenever it has been woken. Each wait is recorded in `backlog`. While
+    /// `owes_response` returns true, the connection needs no turn, because the response to a request that has run must not be late.
+    pub(crate) async fn run(
+        &self,
+        backlog: &Backlog,
+        owes_response: impl Fn() -> bool,
+        mut connection: Pin<&mut impl Future<Output = ()>>,
+    ) {
         let Some(turns) = &self.0 else { return connection.await };
         loop {
-            let (turn, wait) = take_turn(turns).await;
-            backlog.record_turn(wait);
+            let turn = if owes_response() { None } else { Some(take_turn(turns).await) };
+            backlog.record_turn(turn.as_ref().map_or(Duration::ZERO, |(_, wait)| *wait));
             if poll_fn(|context| Poll::Ready(connection.as_mut().poll(context))).await.is_ready() {
                 return;
             }
@@ -75,6 +81,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
+    use futures_util::FutureExt as _;
     use tokio::task::JoinSet;
 
     use super::*;
@@ -89,7 +96,7 @@ mod tests {
             let (turns, served) = (turns.clone(), served.clone());
             tasks.spawn(async move {
                 let serving = pin!(async { _ = served.fetch_add(1, Relaxed) });
-                turns.run(BacklogReader::new(()).backlog(), serving).await;
+                turns.run(BacklogReader::new(()).backlog(), || false, serving).await;
             });
         }
         let (mut seen, mut longest) = (0, 0);
@@ -105,5 +112,18 @@ mod tests {
     #[tokio::test]
     async fn wait_of_another_task_does_not_grow_with_the_connections() {
         assert_eq!([longest_wait(100).await, longest_wait(10_000).await], [TURNS_MAX; 2]);
+    }
+
+    #[tokio::test]
+    async fn only_a_connection_that_owes_a_response_runs_without_a_turn() {
+        let turns = ConnectionTurns::new(true);
+        let _others = turns.occupy().await;
+        for owes_response in [false, true] {
+            let (reader, serving) = (BacklogReader::new(()), pin!(async {}));
+            assert_eq!(
+                turns.run(reader.backlog(), || owes_response, serving).now_or_never().is_some(),
+                owes_response
+            );
+        }
     }
 }
