@@ -7,6 +7,7 @@
 mod auth;
 mod bucket;
 mod cluster;
+mod confirmation;
 mod connection;
 mod data;
 pub(crate) mod failure;

@@ -1,11 +1,14 @@
 //! `chinwag bucket`: creates, changes, lists, copies and deletes the buckets of a running cluster.
 
 mod copy;
+mod list;
 mod replication;
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use chinwag_client::admin::{BucketKind, BucketSettings, ReadFanout, ReadRepair};
+use chinwag_client::sizes::BucketSize;
 use chinwag_client::{Client, RequestError};
 use chinwag_gateway::documents::BucketList;
 use humantime::format_duration;
@@ -69,7 +72,11 @@ pub(crate) enum BucketCommand {
         #[command(flatten)]
         request: BucketRequestArgs,
     },
-    /// List all buckets and their settings
+    /// List all buckets with their sizes and settings, and the free disk space of each node
+    ///
+    /// The size is that of one copy of the keys and values, without metadata or compression. The nodes keep counters, so
+    /// the command reads no data. The figures are exact while the replicas agree and no partition moves, unless the
+    /// command prints a warning.
     #[command(after_long_help = "Examples:
   # Show all buckets
   chinwag bucket list")]
@@ -276,7 +283,7 @@ impl BucketCommand {
             Self::Set { options, request, .. } => {
                 request.send(async |client| client.admin().set_bucket(options.settings()).await).await
             }
-            Self::List(request) => request.send(async |client| client.admin().buckets().await).await,
+            Self::List(request) => request.list().await,
             Self::Copy(command) => command.run().await,
             Self::Delete { name, yes: false, .. } => Err(UnconfirmedDeleteError(name).into()),
             Self::Delete { name, yes: true, request } => {
@@ -299,14 +306,15 @@ impl BucketRequestArgs {
         if self.output.json {
             output::print_json(&BucketList::from(buckets))?;
         } else {
-            output::print(&render(&buckets))?;
+            output::print(&render(&buckets, &[]))?;
         }
         Ok(Exit::Success)
     }
 }
 
 /// Formats a table of `buckets`. The columns for Redis and for the read policy appear only if a bucket uses them.
-fn render(buckets: &[BucketSettings]) -> String {
+/// `sizes` is sorted by name, and is empty if the table is to have no sizes.
+fn render(buckets: &[BucketSettings], sizes: &[BucketSize]) -> String {
     use Align::{Left, Right};
     type Cell = fn(&BucketSettings) -> String;
     let mut columns: Vec<(&str, Align, Cell)> = vec![
@@ -339,8 +347,13 @@ fn render(buckets: &[BucketSettings]) -> String {
     if buckets.iter().any(|bucket| bucket.max_staleness.is_some()) {
         columns.push(("max-staleness", Right, |bucket| or_dash(bucket.max_staleness.map(format_duration))));
     }
-    let headings = Vec::from_iter(columns.iter().map(|&(heading, align, _)| (heading, align)));
-    let row = |bucket| Vec::from_iter(columns.iter().map(|(_, _, cell)| cell(bucket)));
+    let mut headings = Vec::from_iter(columns.iter().map(|&(heading, align, _)| (heading, align)));
+    headings.extend([("keys", Right), ("size", Right)].into_iter().filter(|_| !sizes.is_empty()));
+    let row = |bucket: &BucketSettings| {
+        let size = sizes.binary_search_by(|size| size.name.cmp(&bucket.name)).ok().map(|index| &sizes[index]);
+        let size_cells = [or_dash(size.map(|it| it.keys)), or_dash(size.map(|it| ByteSize(it.bytes)))];
+        Vec::from_iter(columns.iter().map(|(_, _, cell)| cell(bucket)).chain(size_cells).take(headings.len()))
+    };
     table(&headings, &Vec::from_iter(buckets.iter().map(row)))
 }
 

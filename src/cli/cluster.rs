@@ -5,6 +5,7 @@ pub(crate) mod backup;
 mod bench;
 pub(super) mod change;
 mod dump;
+mod erase;
 mod hot_keys;
 pub(crate) mod members;
 mod metrics;
@@ -32,6 +33,7 @@ pub(crate) enum ClusterCommand {
     Backup(backup::ClusterBackupCommand),
     VerifyBackup(backup::VerifyBackupCommand),
     Restore(backup::ClusterRestoreCommand),
+    Erase(erase::EraseCommand),
     Recover(recover::RecoverCommand),
     Repair(repair::RepairCommand),
     AntiEntropy(anti_entropy::AntiEntropyCommand),
@@ -55,6 +57,7 @@ impl ClusterCommand {
             Self::Backup(command) => block_on(command.run()),
             Self::VerifyBackup(command) => command.run(),
             Self::Restore(command) => block_on(command.run()),
+            Self::Erase(command) => block_on(command.run()),
             Self::Recover(command) => block_on(command.run()),
             Self::Repair(command) => block_on(command.run()),
             Self::AntiEntropy(command) => block_on(command.run()),

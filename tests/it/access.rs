@@ -9,9 +9,10 @@ use chinwag_client::admin::{BucketKind, BucketSettings, ReplicationChange, RingC
 use chinwag_client::client::quic_config;
 use chinwag_client::typed::Expiry;
 use chinwag_client::{Consistency, EndpointKind, KeySelector, OperationId};
-use chinwag_protocol::auth::{AccessRequest, PolicyChange};
+use chinwag_protocol::auth::{AccessRequest, AnnouncedChange, Announcement, PolicyChange};
 use chinwag_protocol::bulk::{Bucket, BucketRef, BulkRequest, ExportRequest, ImportRequest};
 use chinwag_protocol::codec;
+use chinwag_protocol::erasure::{ErasureRequest, ErasureStep};
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::listing::{ChangesRequest, CompareRequest, Coverage, ListRequest, PollRequest};
 use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
@@ -170,6 +171,17 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
             WriteKey,
             Request::Put(PutRequest { bucket: bucket(), key: key(), mutation, options, session: None }),
         ),
+        (
+            WriteKey,
+            Request::Announce(
+                Announcement {
+                    change: AnnouncedChange::DeletePrefix,
+                    bucket: "lww".to_owned(),
+                    prefix: key(),
+                }
+                .into(),
+            ),
+        ),
         (ReadKey, Request::Locate { bucket: bucket(), key: key() }),
         (ReadKey, register(RegisterOperation::Read)),
         (WriteKey, register(RegisterOperation::RegisterUpdate(update))),
@@ -193,6 +205,13 @@ fn quic_samples() -> Vec<(Need, Request)> {
     let bulk = |request| Request::Bulk(Box::new(request));
     let bucket = || BucketRef::from(&Bucket::new("lww"));
     let export = ExportRequest { bucket: bucket(), partition: 0, after: None, consistency: Consistency::One };
+    let erasure = ErasureRequest {
+        member: "a".to_owned(),
+        started_at_ms: 0,
+        epoch: 0,
+        step: ErasureStep::Check,
+        part: 0,
+    };
     let mut samples = quic_key_samples();
     samples.extend([
         (Nothing, Request::Members),
@@ -206,6 +225,10 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Monitor, Request::Status),
         (Monitor, Request::QuickStatus),
         (Monitor, Request::Links),
+        (Monitor, Request::Sizes),
+        (ManageBucket, bulk(BulkRequest::Decode { bucket: "lww".to_owned(), keys: Vec::new() })),
+        (Admin, Request::BeginErasure),
+        (Admin, Request::Erase(erasure.into())),
         (ReadBucket, Request::HotKeys { bucket: Some("lww".to_owned()) }),
         (Monitor, Request::Metrics),
         (Monitor, Request::AntiEntropy { partition: None }),

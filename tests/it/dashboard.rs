@@ -19,6 +19,7 @@ async fn dashboard_resolves_siblings_and_shows_killed_node_as_down() {
     let browser = Browser::open(&cluster.url("a")).await;
     browser.wait_for_text("c\talive\t256").await;
     browser.wait_for_text("Healthy").await;
+    browser.wait_for_text("default\t1\t22 B").await;
 
     browser.press(&format!("{TAB}{TAB}{TAB}my/cart{ENTER}")).await;
     for text in [

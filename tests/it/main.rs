@@ -67,5 +67,6 @@ mod stores;
 mod sweep;
 mod turnover;
 mod typed_commands;
+mod undo;
 mod violations;
 mod zones;

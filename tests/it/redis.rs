@@ -46,6 +46,20 @@ async fn redis_cli_needs_no_setup_on_loopback_and_a_token_with_tls() {
 }
 
 #[tokio::test]
+async fn audit_log_records_flushes() {
+    let cluster = TestCluster::start(&["a"], &[RESP, ["--n", "1"]].concat()).await;
+    let mut connection = connect(&cluster, "a", "", "");
+    for command in ["flushdb", "flushall"] {
+        redis::cmd(command).exec(&mut connection).unwrap();
+        assert!(
+            cluster.log("a").contains(&format!(r#"action="{command}" detail="bucket "#)),
+            "{}",
+            cluster.log("a")
+        );
+    }
+}
+
+#[tokio::test]
 async fn gateway_metrics_count_requests_and_connections() {
     let cluster = TestCluster::start(&["a"], &[HTTP, RESP, ["--n", "1"]].concat()).await;
     let mut connections = [0; 3].map(|_| connect(&cluster, "a", "one:x", "0"));

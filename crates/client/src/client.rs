@@ -6,11 +6,14 @@ mod apply;
 pub mod backup;
 mod batch;
 mod conflict;
+mod erasure;
 mod error;
 mod failover;
 mod lock;
 mod multi_key;
+mod prefix;
 mod register;
+mod replace;
 mod request;
 mod session;
 mod typed;
@@ -39,10 +42,12 @@ use chinwag_protocol::wire::{
     Consistency, ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, RequestOptions,
     Response, RingInfo, WatchCursor, WatchResponse,
 };
+pub use erasure::{ErasureError, ErasureProgress, MemberFailure};
 pub use error::{RequestError, SetupError};
 pub use lock::{LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, LockError, LockRequest, LockWaitReason};
 pub use multi_key::{KeyContents, KeyEntry, KeyPage, List};
 use parking_lot::Mutex;
+pub use prefix::PrefixDeletion;
 pub use register::{RegisterChange, RegisterContents, RegisterError, VersionedValue};
 pub use request::{ConflictingDelete, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};

@@ -49,6 +49,7 @@ pub mod merge;
 mod route;
 mod system;
 
+pub use chinwag_protocol::erasure::ErasureStep;
 pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};
 pub use chinwag_protocol::register::{Expectation, OperationId, OperationIdError, RegisterVersion};
 pub use chinwag_protocol::staleness::MaxStaleness;
@@ -56,14 +57,15 @@ pub use chinwag_protocol::tls::TlsFiles;
 pub use chinwag_protocol::wire::{ConsistencyError, ErrorCode, ErrorResponse};
 pub use chinwag_protocol::{
     ClusterSecret, Consistency, DialError, EndpointKind, Guarantees, GuaranteesError, HandshakeMismatch,
-    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, hot_keys, metrics, staleness, typed,
+    SecretError, TlsEnvironment, TlsError, TlsIdentity, admin, hot_keys, metrics, sizes, staleness, typed,
 };
 pub use client::{
     AdminClient, Apply, ApplyResult, BatchError, ChangeBatch, ChangeCursor, Client, ConflictingDelete,
-    CursorError, DeletePolicy, Get, GetResult, KeyContents, KeyEntry, KeyPage, LEASE_DEFAULT, LEASE_RANGE,
-    Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason, MergeError, Put, PutResult,
-    RegisterChange, RegisterContents, RegisterError, RequestError, Session, SessionToken, SessionTokenError,
-    SetupError, Sibling, TIMEOUT_DEFAULT, UpdateError, VersionedValue, Watch, backup, batch,
+    CursorError, DeletePolicy, ErasureError, ErasureProgress, Get, GetResult, KeyContents, KeyEntry, KeyPage,
+    LEASE_DEFAULT, LEASE_RANGE, Lease, LeaseLost, List, LockError, LockRequest, LockWaitReason,
+    MemberFailure, MergeError, PrefixDeletion, Put, PutResult, RegisterChange, RegisterContents,
+    RegisterError, RequestError, Session, SessionToken, SessionTokenError, SetupError, Sibling,
+    TIMEOUT_DEFAULT, UpdateError, VersionedValue, Watch, backup, batch,
 };
 pub use context::{Context, ContextError};
 pub use route::Routing;

@@ -98,6 +98,7 @@ pub(crate) fn may_set_expiry(bucket: &Bucket, mutation: &Mutation) -> bool {
     let expires = |expiry: Option<Expiry>| expiry.unwrap_or_else(|| default_expiry(bucket)) != Expiry::Never;
     match mutation {
         Mutation::Put { value, expiry, .. } => value.is_some() && expires(*expiry),
+        Mutation::PutSiblings { values, .. } => values.iter().any(|&(_, expiry)| expires(Some(expiry))),
         Mutation::Apply(operations) => operations.iter().any(|operation| match operation {
             TypedOp::Expire(..) | TypedOp::GetExpire(_) => true,
             TypedOp::Set(_, options) | TypedOp::SetIf(.., options) => {

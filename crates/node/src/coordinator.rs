@@ -33,6 +33,7 @@ mod typed;
 
 use std::cell::LazyCell;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_membership::{Name, NodeId};
@@ -160,6 +161,14 @@ impl Coordinator {
         let never: Option<((), (), ())> = self.context.run_until_cancelled(all).await;
         debug_assert!(never.is_none());
         self.pending.lock().close();
+    }
+
+    /// Waits until the requests that have started so far have all their responses, or have left their hints. Checks after each `pause`.
+    pub(crate) async fn wait_for_started_requests(&self, pause: Duration) {
+        let last_id = self.pending.lock().last_id();
+        while self.pending.lock().has_request_up_to(last_id) {
+            sleep(pause).await;
+        }
     }
 
     /// Calls `inspect` with the staleness statistics of the reads that this node coordinated.

@@ -11,9 +11,11 @@
 //! - `state_transfer` copies votes to a node that becomes an acceptor.
 //! - `gc` deletes expired values, and removes the records of deleted registers.
 //! - `bulk` exports and imports registers.
+//! - `erasure` replaces the votes that hold an earlier value.
 
 mod acceptor;
 mod bulk;
+mod erasure;
 pub(crate) mod gc;
 mod lists;
 mod paxos;

@@ -10,6 +10,7 @@
 //! - `hints` implements hinted handoff, and `large_values` keeps hints and exchanges from sending the same value.
 //! - `recovery` handles disk corruption, and `scrubber` verifies records and Merkle trees.
 //! - `deleted_buckets` removes the records of deleted buckets, and `reclamation` removes expired versions.
+//! - `erasure` runs the other kinds of repair on demand, and then has the old values removed from the files.
 //! - `subtotals` shrinks counters after a restart.
 //! - `on_demand` repairs the replica groups that sessions are waiting for.
 //! - `exchange_status`, `log` and `progress` track this work, and `bandwidth` and `backoff` limit its traffic.
@@ -21,6 +22,7 @@ mod backoff;
 mod bandwidth;
 mod collisions;
 pub(crate) mod deleted_buckets;
+pub(crate) mod erasure;
 mod exchange;
 mod exchange_status;
 pub(crate) mod handoff;

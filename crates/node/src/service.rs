@@ -10,6 +10,7 @@ mod bucket_lifecycle;
 mod bulk;
 mod conflicts;
 mod coverage;
+mod erasure;
 mod hot_keys;
 mod in_process;
 mod listing;
@@ -19,6 +20,8 @@ mod parking;
 mod peer;
 mod rebalance_plan;
 mod resp;
+mod saved_values;
+mod sizes;
 mod status;
 mod versions;
 mod watches;
@@ -382,6 +385,11 @@ impl NodeService {
                 Ok(Response::AntiEntropy(status))
             }
             Request::HotKeys { bucket } => self.hot_keys(bucket).await.map(Response::HotKeys),
+            Request::Sizes => self.sizes().await.map(Response::Sizes),
+            // The authorization of the request has written the audit log.
+            Request::Announce(_) => Ok(Response::Announced),
+            Request::BeginErasure => self.begin_erasure().await.map(Response::ErasureBegun),
+            Request::Erase(request) => self.erase(*request).await.map(Response::Erased),
             Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),
             Request::WatchMembers { after, wait_ms: timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms.into());

@@ -14,6 +14,7 @@ mod token;
 
 use std::sync::Arc;
 
+pub use audit::{AnnouncedChange, Announcement};
 pub use authorizer::{Authorizer, Identity, Principal};
 pub use permission::{AccessLevel, Grant, GrantError, Permission};
 pub use policy::{

@@ -12,6 +12,7 @@ pub use chinwag_topology::Bucket;
 use serde::{Deserialize, Serialize};
 
 use crate::register::RegisterValue;
+use crate::typed::{Expiry, TypedValue};
 use crate::wire::Consistency;
 
 /// The maximum number of keys in an exported page or an import request.
@@ -53,6 +54,13 @@ pub enum BulkRequest {
         /// See [`ExportRequest::consistency`].
         consistency: Consistency,
     },
+    /// Returns the values of exported keys, so that the client can restore them with ordinary writes. Changes nothing.
+    Decode {
+        /// The name of the bucket that is to receive the values.
+        bucket: String,
+        /// Up to [`BULK_KEYS_MAX`] keys.
+        keys: Vec<ExportedKey>,
+    },
 }
 
 /// The response to a [`BulkRequest`].
@@ -66,6 +74,37 @@ pub enum BulkResponse {
     Imported,
     /// The response to `FindEmpty`.
     Empty(EmptyPartitions),
+    /// The response to `Decode`.
+    Decoded {
+        /// A random number, from which the client derives idempotency keys.
+        nonce: u64,
+        /// The result for each key of the request.
+        keys: Vec<DecodedKey>,
+    },
+}
+
+/// The result of decoding an [`ExportedKey`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DecodedKey {
+    /// The key's value, which the bucket accepts.
+    Value(SavedValue),
+    /// The key has no value to restore: it is deleted, has expired, or is a register that expires.
+    Skipped,
+    /// The key's value, and the reason why the bucket would reject it.
+    Rejected(SavedValue, String),
+}
+
+/// The value of a key in a backup. Each expiry is [`Expiry::Never`] or [`Expiry::AtMs`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SavedValue {
+    /// The siblings that have not expired.
+    Siblings(Vec<(Bytes, Expiry)>),
+    /// The value of a last-writer-wins key.
+    Lww(Bytes, Expiry),
+    /// The value of a typed key.
+    Typed(TypedValue, Expiry),
+    /// The value of a register.
+    Register(Bytes),
 }
 
 /// The partitions in which enough replicas have responded, and none of them has a record of a bucket.

@@ -40,6 +40,15 @@ pub enum Mutation {
     },
     /// Applies operations to a typed key, in order and as one write.
     Apply(Vec<TypedOp>),
+    /// Like [`Put`](Self::Put) in a bucket with siblings, but writes several values as siblings of each other.
+    PutSiblings {
+        /// The values, each with its expiry. The list must not be empty.
+        values: Vec<(Bytes, Expiry)>,
+        /// The sealed causal context.
+        context: Bytes,
+        /// The idempotency key of the first value. The further values get the following numbers.
+        idempotency_key: u64,
+    },
 }
 
 impl Mutation {
@@ -48,6 +57,7 @@ impl Mutation {
         match self {
             Self::Put { value, context, .. } => WriteScope::of_put(value.as_ref(), context.as_ref()),
             Self::Apply(_) => WriteScope::Any,
+            Self::PutSiblings { .. } => WriteScope::Seen,
         }
     }
 
@@ -56,6 +66,7 @@ impl Mutation {
         match self {
             Self::Put { value, .. } => value.is_none(),
             Self::Apply(operations) => matches!(operations[..], [TypedOp::Delete | TypedOp::GetDelete]),
+            Self::PutSiblings { .. } => false,
         }
     }
 }

@@ -40,6 +40,21 @@ impl TypedValue {
         }
     }
 
+    /// Returns the operations that replace any value of a key with this one.
+    pub fn into_assignment(self, expiry: Expiry) -> Vec<TypedOp> {
+        let insert = match self {
+            Self::String(value) => {
+                return vec![TypedOp::Set(
+                    value,
+                    SetOptions { expiry: Some(expiry), ..SetOptions::default() },
+                )];
+            }
+            Self::Set(members) => TypedOp::AddMembers(members.into_iter().collect()),
+            Self::Hash(fields) => TypedOp::SetFields(fields.into_iter().collect()),
+        };
+        vec![TypedOp::Delete, insert, TypedOp::Expire(expiry, Vec::new())]
+    }
+
     /// Returns the approximate memory that this value occupies, in bytes.
     pub fn memory_size(&self) -> usize {
         let size = |bytes: &Bytes| size_of::<Bytes>() + bytes.len();

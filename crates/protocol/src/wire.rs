@@ -16,9 +16,10 @@ use tokio::sync::oneshot;
 use crate::admin::{
     BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, ReplicationChange, RingChange,
 };
-use crate::auth::{AccessRequest, AccessResponse};
+use crate::auth::{AccessRequest, AccessResponse, Announcement};
 use crate::bulk::{BulkRequest, BulkResponse};
 pub use crate::consistency::{Consistency, ConsistencyError};
+use crate::erasure::{ErasureRequest, ErasureResponse, ErasureStart};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::hot_keys::HotKeyReport;
 use crate::listing::{
@@ -28,6 +29,7 @@ use crate::metrics::Metric;
 pub use crate::put::{Mutation, PutRequest};
 use crate::register::{OperationId, RegisterOperation, RegisterRequest, RegisterResponse};
 use crate::session::WireSessionToken;
+use crate::sizes::ClusterSizes;
 use crate::staleness::{MaxStaleness, Staleness};
 use crate::stall::WriteScope;
 use crate::typed::{Ttl, TypedResult, TypedValue};
@@ -195,13 +197,21 @@ pub enum Request {
         /// The bucket whose keys are returned. `None` means all buckets.
         bucket: Option<String>,
     },
+    /// Returns the sizes of the buckets, and the free space of the members' disks.
+    Sizes,
+    /// Records in the audit log that the client is about to change many keys.
+    Announce(Box<Announcement>),
+    /// Returns the start of an erasure. Changes nothing.
+    BeginErasure,
+    /// Takes a part of a step of an erasure.
+    Erase(Box<ErasureRequest>),
 }
 
 impl Request {
     /// Returns true if the request takes a time that depends on the amount of data. Such a request has no deadline.
     /// The node sends keepalives until it responds, and the client waits for as long as they arrive.
     pub const fn is_transfer(&self) -> bool {
-        matches!(self, Self::Bulk(_) | Self::Repair(_))
+        matches!(self, Self::Bulk(_) | Self::Repair(_) | Self::Erase(_))
     }
 
     /// Returns true if the request only reads data, so that a node may execute it again.
@@ -233,8 +243,20 @@ impl Request {
     }
 
     /// Returns the capability that a node needs in order to decode the request, unless every supported release can.
-    pub const fn capability(&self) -> Option<Capability> {
-        if matches!(self, Self::HotKeys { .. }) { Some(Capability::HotKeys) } else { None }
+    pub fn capability(&self) -> Option<Capability> {
+        match self {
+            Self::HotKeys { .. } => Some(Capability::HotKeys),
+            Self::Sizes => Some(Capability::Sizes),
+            Self::Announce(_) => Some(Capability::Announcements),
+            Self::BeginErasure | Self::Erase(_) => Some(Capability::Erasure),
+            Self::Put(PutRequest { mutation: Mutation::PutSiblings { .. }, .. }) => {
+                Some(Capability::LiveRestore)
+            }
+            Self::Bulk(request) if matches!(**request, BulkRequest::Decode { .. }) => {
+                Some(Capability::LiveRestore)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the key of a get, a put or a register operation.
@@ -330,6 +352,14 @@ pub enum Response {
     Compare(CompareResponse),
     /// The response to `HotKeys`.
     HotKeys(HotKeyReport),
+    /// The response to `Sizes`.
+    Sizes(ClusterSizes),
+    /// The response to `Announce`.
+    Announced,
+    /// The response to `BeginErasure`.
+    ErasureBegun(ErasureStart),
+    /// The response to `Erase`.
+    Erased(ErasureResponse),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

@@ -8,6 +8,7 @@ mod commit;
 mod device;
 mod directory;
 mod disk;
+mod erasure;
 #[cfg(test)]
 mod faulty_disk;
 mod files;
@@ -34,6 +35,7 @@ use bytes::Bytes;
 pub use commit::{Commit, CommitError};
 pub use directory::{EngineOpenError, RESTORED_FILE};
 pub use disk::{DiskEngine, DiskOptions, Durability, ReplayedDirectory};
+pub use erasure::ErasureStatus;
 #[cfg(test)]
 pub(crate) use faulty_disk::{FaultyDisk, InjectedFault};
 pub use intercepted::{EngineInterceptor, InterceptedEngine};
@@ -139,6 +141,11 @@ impl ColumnFamily {
             Self::Index => key.starts_with(&BucketId::RESERVED.0.to_be_bytes()),
             Self::Clocks | Self::Meta | Self::LeafDigests | Self::DirtyLeaves | Self::ChangeLog => true,
         }
+    }
+
+    /// True if the records contain the values of clients.
+    const fn has_values(self) -> bool {
+        matches!(self, Self::Keys | Self::Hints | Self::Registers)
     }
 
     /// How a change to this column family is restored if the WAL loses it.
@@ -279,6 +286,15 @@ pub trait Engine: Send + Sync + Debug {
     /// ones.
     fn scrub(&self, _bytes: u64) {}
 
+    /// Starts to remove from all files the key states, hints and votes that earlier batches have overwritten or deleted. The
+    /// work runs in the background, and replaces any unfinished erasure.
+    fn start_erasure(&self) {}
+
+    /// The state of the latest [erasure](Self::start_erasure) since the engine was opened.
+    fn erasure_status(&self) -> ErasureStatus {
+        ErasureStatus::Finished
+    }
+
     /// Starts to release memory that the engine holds only for performance.
     fn release_memory(&self) {}
 
@@ -321,6 +337,8 @@ pub struct EngineStatistics {
     pub sstable_bytes: u64,
     /// An estimate of the part of `sstable_bytes` that holds deleted and overwritten records.
     pub reclaimable_bytes: u64,
+    /// The free space of the data directory's disk, in bytes. `None` if there is no disk, or if the system does not report it.
+    pub free_bytes: Option<u64>,
 }
 
 /// All records of [`ColumnFamily::Meta`], by key.

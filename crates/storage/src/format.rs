@@ -387,11 +387,6 @@ pub(crate) fn decode_record<T: DeserializeOwned>(
     }
 }
 
-/// True if the record has a valid header and matches its checksum for `key`.
-pub(crate) fn is_intact(family: ColumnFamily, key: &[u8], record: &[u8]) -> bool {
-    checked_body(family, key, record).is_ok()
-}
-
 /// Verifies the record that is stored at `key`, and returns its encoded body.
 pub(crate) fn checked_body<'a>(
     family: ColumnFamily,

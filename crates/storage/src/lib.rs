@@ -58,25 +58,25 @@ pub use chinwag_merkle::{ReplicaGroup, TreeKey};
 pub use engine::{
     AdmissionError, CloseError, ColumnFamily, Commit, CommitError, CorruptedRecords, CorruptionKind,
     DiskEngine, DiskOptions, DiskReader, Durability, Engine, EngineHealth, EngineInterceptor,
-    EngineOpenError, EngineRead, EngineStatistics, FileKind, InterceptedEngine, IoFault, KeyRange,
-    LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, ReadKind, RecordPage, ReplayedDirectory,
-    ScanLimit, ScanPage, SimulatedDisk, WalAppender, WriteBatch,
+    EngineOpenError, EngineRead, EngineStatistics, ErasureStatus, FileKind, InterceptedEngine, IoFault,
+    KeyRange, LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, ReadKind, RecordPage,
+    ReplayedDirectory, ScanLimit, ScanPage, SimulatedDisk, WalAppender, WriteBatch,
 };
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};
 pub use store::{
     ArchiveScan, ArchivedChanges, BucketPurge, ChangeLogOffset, ChangeLogs, CheckpointCursor,
-    ColumnFamilySize, DroppedPage, EntryScan, ExchangeSnapshot, ExpiredPage, ExpiredVersions, HintBacklog,
-    IncomingState, IndexPage, IndexedKey, InspectedRecord, Inspection, InspectionFault, KeyCounts,
-    KeyStateChange, LossRecovery, MergedKey, NodeGeneration, OfferResponse, PartitionPage, PurgeResult,
-    ReadAttempts, RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore, ScrubStats,
-    StateBytes, StateExchange, StateExchangeError, StatePage, Store, StoreCounters, StoreHintError,
-    StoreIdentity, StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult, StoreStatistics,
-    StoredHint, StoredLayout, VoteIntegrity, WriteError, inspect,
+    ColumnFamilySize, DataSize, DroppedPage, EntryScan, ExchangeSnapshot, ExpiredPage, ExpiredVersions,
+    HintBacklog, IncomingState, IndexPage, IndexedKey, InspectedRecord, Inspection, InspectionFault,
+    KeyCounts, KeyStateChange, LossRecovery, MergedKey, NodeGeneration, OfferResponse, PartitionPage,
+    PurgeResult, ReadAttempts, RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresence, RegisterStore,
+    ScrubStats, StateBytes, StateExchange, StateExchangeError, StatePage, Store, StoreCounters,
+    StoreHintError, StoreIdentity, StoreMergeResult, StoreOpenError, StoreOptions, StorePutResult,
+    StoreStatistics, StoredHint, StoredLayout, StoredSizes, VoteIntegrity, WriteError, inspect,
 };
 pub use version::{
     Actor, ClientContext, Content, ContextKey, ContextTokenError, Dependencies, Dot, DotSet, Element,
-    EntryName, ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, LwwTime, MergeReport, NewVersion,
-    OmittedVersion, ReplicaClocks, SessionState, StateDelta, StoredSibling, TypedKey, WriteLineage,
-    WrittenAt,
+    EntryName, ExpiryChange, HlcSource, HlcTimestamp, KeyState, LifetimeId, LwwTime, MergeReport,
+    NewSiblings, NewVersion, OmittedVersion, ReplicaClocks, SessionState, StateDelta, StoredSibling,
+    TypedKey, WriteLineage, WrittenAt,
 };

@@ -35,6 +35,7 @@ mod registers;
 mod replica;
 mod scan;
 mod scrub;
+mod sizes;
 mod state_bytes;
 mod stored_layout;
 mod time_index;
@@ -68,6 +69,7 @@ pub use registers::{RegisterAbsence, RegisterBatch, RegisterPage, RegisterPresen
 use replica::{LoadedState, StoreState};
 pub use scan::{PartitionPage, StatePage};
 pub use scrub::ScrubStats;
+pub use sizes::{DataSize, StoredSizes};
 pub use state_bytes::StateBytes;
 pub use stored_layout::StoredLayout;
 pub use time_index::KeyCounts;
@@ -75,12 +77,13 @@ pub use tombstone_gc::{NodeGeneration, PurgeResult};
 pub use vote_losses::VoteIntegrity;
 
 use crate::engine::{
-    AdmissionError, CloseError, Commit, Engine, EngineStatistics, InterceptedEngine, ReadError, WriteBatch,
+    AdmissionError, CloseError, Commit, Engine, EngineStatistics, ErasureStatus, InterceptedEngine,
+    ReadError, WriteBatch,
 };
 use crate::key::StoreKey;
 use crate::version::{
-    Actor, ClientContext, Content, Dependencies, Dot, DotSet, HlcTimestamp, KeyState, LwwTime, NewVersion,
-    ReplicaClocks, WrittenAt,
+    Actor, ClientContext, Content, Dependencies, Dot, DotSet, HlcTimestamp, KeyState, LwwTime, NewSiblings,
+    NewVersion, ReplicaClocks, WrittenAt,
 };
 
 /// An idle store does not shrink a key cache of at most this many bytes.
@@ -353,8 +356,8 @@ impl Store {
         Ok(written)
     }
 
-    /// Like [`put`](Self::put), but also removes the values that have expired by `expired_by_ms`. `check` receives
-    /// the key's current state and the dots that the write would replace. If `check` fails, nothing is written.
+    /// Like [`put`](Self::put), but can add several siblings, and also removes the values that have expired by
+    /// `expired_by_ms`. `check` receives the key's current state and the dots that the write would replace. If `check` fails, nothing is written.
     ///
     /// # Errors
     /// See [`WriteError`]. The inner result carries the error of `check`.
@@ -362,13 +365,14 @@ impl Store {
         &self,
         key: &StoreKey,
         seen: Option<&ClientContext>,
-        version: NewVersion,
+        versions: impl Into<NewSiblings>,
         written: WrittenAt,
         expired_by_ms: u64,
         check: impl FnOnce(&KeyState, &DotSet) -> Result<(), E>,
     ) -> Result<Result<StorePutResult, E>, WriteError> {
-        self.admit_write(version.content == Content::Tombstone)?;
-        self.lock().put(key, seen, version, written, expired_by_ms, check)
+        let versions = versions.into();
+        self.admit_write(versions.first.content == Content::Tombstone)?;
+        self.lock().put(key, seen, versions, written, expired_by_ms, check)
     }
 
     /// Coordinates a write in a last-writer-wins (LWW) bucket: assigns it the next dot of this store's actor
@@ -402,6 +406,17 @@ impl Store {
     #[must_use]
     pub fn durability(&self) -> Option<crate::Durability> {
         self.engine.durability()
+    }
+
+    /// See [`Engine::start_erasure`].
+    pub fn start_erasure(&self) {
+        self.engine.start_erasure();
+    }
+
+    /// See [`Engine::erasure_status`].
+    #[must_use]
+    pub fn erasure_status(&self) -> ErasureStatus {
+        self.engine.erasure_status()
     }
 
     /// Admission control: checks whether the store accepts writes now, without writing anything.
@@ -575,6 +590,7 @@ impl Store {
             tracing::debug!(refusal = %error, "failed to checkpoint the Merkle trees; the next start will \
                 rescan the changed ranges");
         }
+        self.close_sizes();
         self.lock().close_lineage();
         self.engine.close()
     }

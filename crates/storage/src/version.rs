@@ -30,7 +30,7 @@ pub(crate) use omitted::OmissionOutcome;
 pub use omitted::OmittedVersion;
 use serde::{Deserialize, Serialize};
 pub use session::SessionState;
-pub use state::{Content, KeyState, MergeReport, NewVersion, StoredSibling, WrittenAt};
+pub use state::{Content, KeyState, MergeReport, NewSiblings, NewVersion, StoredSibling, WrittenAt};
 pub use token::{ContextKey, ContextTokenError};
 pub use typed::{Element, EntryName, ExpiryChange, LifetimeId, TypedKey};
 

@@ -22,6 +22,14 @@ pub enum Capability {
     HotKeys,
     /// A register's proposer applies a list of operations, and the register stores the replies.
     RegisterLists,
+    /// A node decodes the keys of a backup, and a put writes several siblings.
+    LiveRestore,
+    /// A client announces a change of many keys, for the audit log.
+    Announcements,
+    /// A node erases deleted, replaced and expired values from its files.
+    Erasure,
+    /// A node reports the sizes of its buckets and its free disk space.
+    Sizes,
 }
 
 impl Capability {
@@ -33,7 +41,11 @@ impl Capability {
             | Self::SmallExchanges
             | Self::OmittedValues
             | Self::HotKeys
-            | Self::RegisterLists => ClusterVersion::V0_5,
+            | Self::RegisterLists
+            | Self::LiveRestore
+            | Self::Announcements
+            | Self::Erasure
+            | Self::Sizes => ClusterVersion::V0_5,
         }
     }
 }

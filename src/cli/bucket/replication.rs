@@ -6,8 +6,8 @@ use chinwag_client::admin::ReplicationChange;
 
 use super::BucketRequestArgs;
 use crate::cli::cluster::change::{Rebalance, render};
-use crate::cli::failure::{CliError, Diagnostic, Exit};
-use crate::cli::output;
+use crate::cli::confirmation::confirm;
+use crate::cli::failure::{CliError, Exit};
 use crate::cli::request::admin_failed;
 
 #[derive(Debug, clap::Args)]
@@ -29,12 +29,6 @@ pub(crate) struct ReplicationArgs {
     yes: bool,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("the change was cancelled")]
-struct CancelledError;
-
-impl Diagnostic for CancelledError {}
-
 impl ReplicationArgs {
     pub(super) async fn run(
         self,
@@ -52,18 +46,11 @@ impl ReplicationArgs {
             let plan = preview.await.map_err(admin_failed)?;
             change.includes_others = plan.buckets.len() > 1;
             let question = format!("{}Change all {} buckets?", render(&plan), plan.buckets.len());
-            if change.includes_others && !confirm(&question).await {
-                return Err(CancelledError.into());
+            if change.includes_others {
+                confirm(&question).await?;
             }
         }
         let rebalance = Rebalance { connection, output, dry_run, leaving: Vec::new() };
         rebalance.run(client, async |client| client.admin().change_replication(change).await).await
     }
-}
-
-/// Asks `question` on the terminal, and returns true if the answer is yes.
-async fn confirm(question: &str) -> bool {
-    output::print_stderr(&format!("{question} [y/N]"));
-    let answer = tokio::task::spawn_blocking(|| stdin().lines().next()?.ok()).await.ok().flatten();
-    answer.is_some_and(|answer| matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

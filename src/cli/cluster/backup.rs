@@ -2,10 +2,12 @@
 //! check such a backup, and load it into a running cluster.
 
 mod error;
+mod live;
 mod report;
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, IsTerminal as _, Read, Write};
+use std::io::{self, BufReader, BufWriter, IsTerminal as _, Write};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use chinwag_client::Consistency;
@@ -72,11 +74,14 @@ pub(crate) struct VerifyBackupCommand {
 /// Restore a cluster backup into a running cluster
 ///
 /// The target cluster may differ from the original cluster in its number of nodes, its number of partitions
-/// and its secret. The command creates any missing buckets. A bucket that already exists must be empty. Each
-/// restored register gets a version that is higher than any version it had before.
+/// and its secret. By default, the command creates any missing buckets, and a bucket that already exists must be
+/// empty. Each restored register gets a version that is higher than any version it had before.
 ///
-/// If the backup is a file, it is verified before anything is written. If the backup comes from a pipe, it is
-/// verified during the restore. Exits with 5 if the backup is corrupt or incomplete, and with 3 if the
+/// With --absent-only or --replace, the command restores keys into one bucket that is in use, with ordinary
+/// writes. It first prints how many keys it would change, and asks. Keys that the backup lacks are left alone.
+///
+/// The backup is verified before anything is written, except that a restore from a pipe into empty buckets
+/// verifies the backup as it goes. Exits with 5 if the backup is corrupt or incomplete, and with 3 if the
 /// restore was interrupted by an error.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
@@ -84,7 +89,13 @@ pub(crate) struct VerifyBackupCommand {
   chinwag cluster restore cluster.backup
 
   # Restore one bucket beside the current one
-  chinwag cluster restore cluster.backup --bucket carts --into carts-restored")]
+  chinwag cluster restore cluster.backup --bucket carts --into carts-restored
+
+  # Bring back the deleted keys of a bucket that is in use
+  chinwag cluster restore cluster.backup --bucket carts --absent-only
+
+  # List the keys with a prefix that differ from the backup
+  chinwag cluster restore cluster.backup --bucket carts --prefix eu/ --replace --dry-run")]
 pub(crate) struct ClusterRestoreCommand {
     /// Backup file, or `-` for standard input
     file: PathBuf,
@@ -102,6 +113,8 @@ pub(crate) struct ClusterRestoreCommand {
     allow_incomplete: bool,
     #[command(flatten)]
     output: OutputArgs,
+    #[command(flatten)]
+    live: live::LiveRestoreArgs,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -174,6 +187,9 @@ impl VerifyBackupCommand {
 
 impl ClusterRestoreCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        if let Some(bucket) = self.bucket.as_deref().filter(|_| self.live.is_chosen()) {
+            return self.restore_live(bucket).await;
+        }
         if self.file != Path::new(STREAM) && self.file.is_file() {
             let mut manifest = open(&self.file)?.verify()?;
             if let Some(bucket) = &self.bucket {
@@ -226,17 +242,31 @@ fn bucket_name(name: &str) -> Result<String, BucketsError> {
 }
 
 /// Opens a backup file or standard input, and reads the header.
-fn open(path: &Path) -> Result<ClusterBackupReader<Box<dyn Read>>, CliError> {
-    if path.is_dir() {
-        return Err(BackupIoError::Directory(path.to_owned()).into());
+fn open(path: &Path) -> Result<ClusterBackupReader<BufReader<File>>, CliError> {
+    Ok(ClusterBackupReader::new(BufReader::new(open_input(path)?))?)
+}
+
+/// Opens a backup that is read more than once. A backup from a pipe is copied to a temporary file that has no name.
+fn open_seekable(path: &Path) -> Result<File, BackupIoError> {
+    let mut input = open_input(path)?;
+    if input.metadata().is_ok_and(|metadata| metadata.is_file()) {
+        return Ok(input);
     }
-    let input: Box<dyn Read> = if path != Path::new(STREAM) {
-        let file = File::open(path).map_err(|source| BackupIoError::File { path: path.to_owned(), source });
-        Box::new(BufReader::new(file?))
+    let mut copy = tempfile::tempfile().map_err(BackupIoError::Temporary)?;
+    io::copy(&mut input, &mut copy).map_err(BackupIoError::Temporary)?;
+    Ok(copy)
+}
+
+fn open_input(path: &Path) -> Result<File, BackupIoError> {
+    if path.is_dir() {
+        return Err(BackupIoError::Directory(path.to_owned()));
+    }
+    let opened = if path != Path::new(STREAM) {
+        File::open(path)
     } else if io::stdin().is_terminal() {
-        return Err(BackupIoError::Terminal.into());
+        return Err(BackupIoError::Terminal);
     } else {
-        Box::new(io::stdin())
+        io::stdin().as_fd().try_clone_to_owned().map(File::from)
     };
-    Ok(ClusterBackupReader::new(input)?)
+    opened.map_err(|source| BackupIoError::File { path: path.to_owned(), source })
 }

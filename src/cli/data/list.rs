@@ -85,13 +85,6 @@ impl ListCommand {
         let mut remaining = self.limit.map_or(usize::MAX, NonZeroUsize::get);
         let mut incomplete = None;
         let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
-        let line = |key: &Bytes| {
-            if self.output.json {
-                output::json_line(&json!({ "key": JsonBytes::from(key.clone()) }))
-            } else {
-                format!("{}\n", text::readable(key))
-            }
-        };
         while let Some(after) = next.filter(|_| remaining > 0) {
             let page = client
                 .list(prefix.clone())
@@ -100,7 +93,9 @@ impl ListCommand {
                 .limit(remaining.min(PAGE_KEYS_MAX))
                 .await
                 .map_err(read_failed)?;
-            output::print_chunk(&String::from_iter(page.keys.iter().map(line)))?;
+            output::print_chunk(&String::from_iter(
+                page.keys.iter().map(|key| key_line(key, self.output.json)),
+            ))?;
             if let Some(last) =
                 page.next.as_ref().filter(|_| self.conflicts && Instant::now() >= next_progress)
             {
@@ -113,5 +108,14 @@ impl ListCommand {
         let Some(reason) = incomplete else { return Ok(Exit::Success) };
         output::print_stderr(&format!("warning: the list is incomplete: {reason}"));
         Ok(Exit::Undecided)
+    }
+}
+
+/// Formats one line of a listing.
+pub(super) fn key_line(key: &Bytes, is_json: bool) -> String {
+    if is_json {
+        output::json_line(&json!({ "key": JsonBytes::from(key.clone()) }))
+    } else {
+        format!("{}\n", text::readable(key))
     }
 }

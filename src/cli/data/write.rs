@@ -9,6 +9,7 @@ use chinwag_client::{Context, ErrorCode, OperationId, PutResult, RegisterError};
 use chinwag_gateway::documents::WriteDocument;
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 
+use super::delete_prefix::PrefixDelete;
 use super::register;
 use super::session::{Requester, SessionArgs, SessionFile};
 use super::typed::parse_expiry;
@@ -62,22 +63,41 @@ pub(crate) struct PutCommand {
     common: WriteArgs,
 }
 
-/// Delete a key
+/// Delete a key, or all keys with a prefix
 ///
 /// Deletes the values that were read with the given --context. Values written later or concurrently are kept.
 /// Contexts apply only to buckets of kind `siblings`. In an `lww`, `typed` or `register` bucket, the command
 /// deletes the current value.
+///
+/// With --prefix, the command prints how many keys it has found, and asks. It then reads and deletes each key with
+/// strict quorums. The command is safe to repeat. Deleted values stay in the nodes' files for a time; `chinwag cluster
+/// erase` removes them.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   # Delete a key, with the context that `chinwag get cart` printed
   chinwag delete cart --context $CONTEXT
 
   # Delete a key in an lww, typed or register bucket
-  chinwag delete alice --bucket profiles")]
+  chinwag delete alice --bucket profiles
+
+  # Delete all keys of one user
+  chinwag delete --prefix user:42/ --bucket profiles")]
 pub(crate) struct DeleteCommand {
     /// Key to delete
-    #[arg(allow_negative_numbers = true)]
-    key: OsString,
+    #[arg(allow_negative_numbers = true, required_unless_present = "prefix")]
+    key: Option<OsString>,
+
+    /// Delete all keys that start with this prefix
+    #[arg(long, conflicts_with_all = ["key", "context", "operation", "session"])]
+    prefix: Option<OsString>,
+
+    /// With --prefix, list the keys and delete nothing
+    #[arg(long, requires = "prefix", conflicts_with = "key")]
+    dry_run: bool,
+
+    /// With --prefix, do not ask for confirmation
+    #[arg(long, requires = "prefix", conflicts_with_all = ["key", "dry_run"])]
+    yes: bool,
 
     /// Causal context printed by an earlier get or put; required in a `siblings` bucket
     #[arg(long, value_name = "TOKEN")]
@@ -161,7 +181,23 @@ impl PutCommand {
 
 impl DeleteCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
-        self.common.write(Bytes::from(self.key.into_encoded_bytes()), None, self.context, None).await
+        let Self { key, prefix, dry_run, yes, context, common } = self;
+        let Some(prefix) = prefix else {
+            return common
+                .write(key.unwrap_or_default().into_encoded_bytes().into(), None, context, None)
+                .await;
+        };
+        let client =
+            common.bucket.apply_to(common.connection.client()?).consistency(common.level.consistency);
+        let delete = PrefixDelete {
+            prefix: prefix.into_encoded_bytes().into(),
+            dry_run,
+            yes,
+            json: common.output.json,
+        };
+        let exit = Box::pin(delete.run(&client)).await;
+        client.close().await;
+        exit
     }
 }
 

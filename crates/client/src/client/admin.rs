@@ -8,6 +8,7 @@ use chinwag_protocol::admin::{
     BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, ReplicationChange, RingChange,
 };
 use chinwag_protocol::hot_keys::HotKeyReport;
+use chinwag_protocol::sizes::ClusterSizes;
 use chinwag_protocol::wire::{AntiEntropyStatus, DumpPage, RepairReport, RepairScope, Request, Response};
 
 use super::{Client, RequestError, unexpected_response};
@@ -75,6 +76,18 @@ impl AdminClient<'_> {
     pub async fn hot_keys(self, bucket: Option<String>) -> Result<HotKeyReport, RequestError> {
         match self.client.send(Request::HotKeys { bucket }, self.client.timeout).await? {
             Response::HotKeys(report) => Ok(report),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Returns the approximate keys and bytes of each bucket, and the free disk space of each member.
+    ///
+    /// # Errors
+    /// [`RequestError`] if the contact node runs release 0.4, or if no node responds within the client's timeout (5 s by default).
+    /// Nothing was changed.
+    pub async fn sizes(self) -> Result<ClusterSizes, RequestError> {
+        match self.client.send(Request::Sizes, self.client.timeout).await? {
+            Response::Sizes(sizes) => Ok(sizes),
             other => Err(unexpected_response(other)),
         }
     }

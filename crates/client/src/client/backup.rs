@@ -21,6 +21,7 @@
 
 mod error;
 mod file;
+mod live_restore;
 mod restore;
 mod transfer;
 
@@ -38,6 +39,7 @@ pub use file::{BackupHeader, BackupManifest, BucketContents, ClusterBackupReader
 use file::{ClusterBackupWriter, KeyChunk};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+pub use live_restore::{LiveRestoreOptions, RestoreOutcome, RestoredKey};
 pub use restore::{RestoreId, RestoreIdError, RestoreOptions, RestorePlan, SupersededCredentials};
 use transfer::{BucketImport, PartitionExport, check_target};
 

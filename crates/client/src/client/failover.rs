@@ -155,6 +155,27 @@ impl Client {
     }
 }
 
+/// Calls `attempt` until it succeeds, fails for good, or `retry_for` has passed since its first transient failure. An attempt may
+/// follow one whose outcome is unknown.
+pub(super) async fn repeat_while_transient<T, F: Future<Output = Result<T, RequestError>>>(
+    retry_for: Duration,
+    mut attempt: impl FnMut() -> F,
+) -> Result<T, RequestError> {
+    const PAUSE: Duration = Duration::from_millis(200);
+    let mut first_failure = None;
+    loop {
+        match attempt().await {
+            Err(error)
+                if error.is_retryable()
+                    && first_failure.get_or_insert_with(Instant::now).elapsed() < retry_for =>
+            {
+                sleep(PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Fails if the node at `address` could not decode `request`, and would close the connection.
 fn check_supported(
     request: &Request,

@@ -50,7 +50,7 @@ pub struct Session {
 /// The token is sealed: the cluster rejects one that was altered or comes from another cluster. It grants no
 /// access, and contains no keys or values.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SessionToken(WireSessionToken);
+pub struct SessionToken(pub(super) WireSessionToken);
 
 /// The error of parsing text that is not a session token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

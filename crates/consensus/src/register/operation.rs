@@ -61,6 +61,9 @@ pub enum RegisterOperation {
     /// Applies a list of operations to the value that the proposer finds. A cluster whose version lacks such lists executes
     /// a [read](Self::Read) instead.
     Apply(RegisterList),
+    /// Like [`Expire`](Self::Expire), and also drops the replies of the lists that were created up to this time, in microseconds
+    /// since the Unix epoch. Replies can contain earlier values. A repeat of such a list is not applied again.
+    ForgetReplies(u64),
 }
 
 /// A change that the proposer computes from the register's state, as CASPaxos allows for any function.

@@ -138,6 +138,13 @@ impl RegisterState {
         self.dependencies.clone()
     }
 
+    /// Returns true if [`RegisterOperation::ForgetReplies`] with `until_us` would drop a reply.
+    pub fn has_replies(&self, until_us: u64) -> bool {
+        self.recent_changes
+            .iter()
+            .any(|change| change.id.created_at_us <= until_us && change.outcome.reply_bytes() > 0)
+    }
+
     /// Returns the approximate memory use in bytes.
     pub(super) fn memory_size(&self) -> usize {
         let bytes = self.value.as_ref().map_or(0, Bytes::len) + self.dependencies.len();
@@ -154,6 +161,13 @@ impl RegisterState {
     ) -> RegisterOutcome {
         match operation {
             RegisterOperation::Read | RegisterOperation::GarbageCollect | RegisterOperation::Expire => {
+                RegisterOutcome::Found(self.current())
+            }
+            &RegisterOperation::ForgetReplies(until_us) => {
+                let old = self.recent_changes.iter_mut().filter(|change| change.id.created_at_us <= until_us);
+                old.for_each(|change| {
+                    change.outcome = KeptOutcome::of(&change.outcome.to_outcome().without_replies())
+                });
                 RegisterOutcome::Found(self.current())
             }
             RegisterOperation::RegisterUpdate(update) => {
@@ -269,6 +283,7 @@ impl RecentChange {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::register::RegisterList;
 
     const KEY: u64 = 7;
 
@@ -315,6 +330,28 @@ mod tests {
         apply(&mut state, &RegisterOperation::Resolve(OperationId { created_at_us: 300, client: KEY + 2 }));
         apply(&mut state, &keyed(KEY + 2, 400, Expectation::Version(1)));
         assert_eq!(state.version, 1);
+    }
+
+    #[test]
+    fn list_whose_replies_were_forgotten_is_not_applied_again() {
+        let list = |created_at_us| {
+            let id = OperationId { created_at_us, client: KEY };
+            RegisterOperation::Apply(RegisterList {
+                id,
+                acked_before_us: 0,
+                expect: None,
+                operations: Bytes::new(),
+            })
+        };
+        let effect =
+            |_: &_| ListEffect { write: Some(RegisterWrite::default()), replies: "old value".into() };
+        let mut state = RegisterState::default();
+        let replied = [100, 200].map(|created_at_us| state.apply(&list(created_at_us), effect));
+        assert!(state.has_replies(100));
+        apply(&mut state, &RegisterOperation::ForgetReplies(100));
+        assert!(!state.has_replies(100));
+        assert_eq!(state.apply(&list(100), effect), RegisterOutcome::Applied(1));
+        assert_eq!((&state.apply(&list(200), effect), state.version), (&replied[1], 2));
     }
 
     #[test]

@@ -49,6 +49,10 @@ pub(crate) async fn links(call: ApiCall) -> HandlerResult {
     Ok(json(&call.client().admin().links().await.map_err(Problem::from_read_error)?))
 }
 
+pub(crate) async fn sizes(call: ApiCall) -> HandlerResult {
+    Ok(json(&call.client().admin().sizes().await.map_err(Problem::from_read_error)?))
+}
+
 pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
     let mut metrics =
         call.gateway.metrics.collect(call.gateway.certificate.lock().as_ref().map(|it| it.expires_secs));
@@ -81,6 +85,7 @@ pub(crate) const DASHBOARD: &[(&str, &str, &str)] = &[
     ("/common.js", JAVASCRIPT, include_str!("dashboard/common.js")),
     ("/health.js", JAVASCRIPT, include_str!("dashboard/health.js")),
     ("/links.js", JAVASCRIPT, include_str!("dashboard/links.js")),
+    ("/sizes.js", JAVASCRIPT, include_str!("dashboard/sizes.js")),
     ("/keys.js", JAVASCRIPT, include_str!("dashboard/keys.js")),
 ];
 const CSS: &str = "text/css; charset=utf-8";

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use axum_core::extract::Request;
 use axum_core::response::IntoResponse;
 use chinwag_client::admin::ClusterLinks;
+use chinwag_client::sizes::ClusterSizes;
 use hyper::http::Method;
 use hyper::http::header::ALLOW;
 
@@ -250,6 +251,18 @@ pub(crate) static ROUTES: &[Route] = &[
         Access::Cluster,
         &[ResponseSpec(200, "The state of the links between all members", &[json_of::<ClusterLinks>()], &[])],
         |call| Box::pin(cluster::links(call)),
+    ),
+    simple_get(
+        "sizes",
+        "/v1/sizes",
+        Access::Cluster,
+        &[ResponseSpec(
+            200,
+            "The sizes of the buckets, and the free disk space of the members",
+            &[json_of::<ClusterSizes>()],
+            &[],
+        )],
+        |call| Box::pin(cluster::sizes(call)),
     ),
     simple_get(
         "activity",

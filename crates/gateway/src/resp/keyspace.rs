@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply};
 use chinwag_client::{KeyPage, PAGE_KEYS_MAX};
+use chinwag_protocol::auth::AnnouncedChange;
 use chinwag_protocol::memory::MemoryCharge;
 use tokio::time::Instant;
 
@@ -45,13 +46,17 @@ impl KeyspaceCommand {
                 Ok(Reply::unsigned(count))
             }
             Self::Flush | Self::FlushAll => {
-                let databases = match self {
-                    Self::FlushAll => backend.state.databases.all(&backend.gateway.settings.client).await?,
-                    _ => vec![backend.database.clone()],
+                let (change, databases) = match self {
+                    Self::FlushAll => (
+                        AnnouncedChange::FlushAll,
+                        backend.state.databases.all(&backend.gateway.settings.client).await?,
+                    ),
+                    _ => (AnnouncedChange::FlushDb, vec![backend.database.clone()]),
                 };
                 databases.iter().try_for_each(|database| backend.login.require_write(database, b""))?;
                 let mut has_deleted = false;
                 for database in databases {
+                    backend.login.announce(change, &database)?;
                     backend.database = database;
                     let result = flush(&mut backend, memory, &mut has_deleted).await;
                     result.map_err(|error| if has_deleted { error.after_write() } else { error })?;

@@ -8,7 +8,8 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::{Client, Consistency, ErrorCode, Guarantees, RequestError, SessionToken};
-use chinwag_protocol::auth::{AccessLevel, Permission, Principal};
+use chinwag_protocol::auth::{AccessLevel, AnnouncedChange, Announcement, Permission, Principal};
+use chinwag_protocol::wire::Request;
 use parking_lot::Mutex;
 
 use super::databases::Database;
@@ -106,6 +107,12 @@ impl Login {
     pub(super) fn require_write(&self, database: &Database, prefix: &[u8]) -> Result<(), RequestError> {
         let permission = Permission::Keys { level: AccessLevel::Write, bucket: &database.bucket, prefix };
         Ok(self.principal.require("put", permission)?)
+    }
+
+    /// Records in this process's audit log that the client is about to change all keys of `database`.
+    pub(super) fn announce(&self, change: AnnouncedChange, database: &Database) -> Result<(), RequestError> {
+        let announcement = Announcement { change, bucket: database.bucket.clone(), prefix: Bytes::new() };
+        Ok(self.principal.authorize(&Request::Announce(announcement.into()))?)
     }
 }
 

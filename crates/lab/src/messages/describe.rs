@@ -97,7 +97,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
                     (Data, format!("forward: put {key} {}", value(&new)))
                 }
                 Mutation::Put { value: None, .. } => (Data, format!("forward: delete {key}")),
-                Mutation::Apply(_) => (Data, format!("forward: write {key}")),
+                Mutation::Apply(_) | Mutation::PutSiblings { .. } => (Data, format!("forward: write {key}")),
             }
         }
         PeerRequest::Register { key, request, .. } => {
@@ -144,6 +144,8 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::Staleness
         | PeerRequest::RespReport
         | PeerRequest::HotKeys(_)
+        | PeerRequest::Sizes
+        | PeerRequest::Erase { .. }
         | PeerRequest::Links
         | PeerRequest::LastMeasuredLinks
         | PeerRequest::Origin { .. }
@@ -213,6 +215,8 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         | PeerResponse::Settings(_)
         | PeerResponse::RespReport(_)
         | PeerResponse::HotKeys(_)
+        | PeerResponse::Sizes(_)
+        | PeerResponse::Erased(_)
         | PeerResponse::Links(_)
         | PeerResponse::Origin(_)
         | PeerResponse::ResponseDropped

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::codec;
+use chinwag_protocol::erasure::{ErasureRequest, ErasureResponse};
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::listing::KeySelector;
@@ -20,8 +21,8 @@ use tokio::time::{Instant, timeout_at};
 use super::Peers;
 use super::links::{LinkCheck, LinkReport};
 use super::wire::{
-    AcknowledgementReport, ClockReading, MissedWrites, NodeSettings, PeerRequest, PeerResponse, RespReport,
-    ScanRequest, StorageUsage,
+    AcknowledgementReport, ClockReading, MissedWrites, NodeSettings, NodeSizes, PeerRequest, PeerResponse,
+    RespReport, ScanRequest, StorageUsage,
 };
 use crate::cluster_time::TimeResponse;
 use crate::transport::data::{CONNECT_TIMEOUT, CallKind, PeerConnectionError, RawResponseHandler};
@@ -105,6 +106,8 @@ impl RpcError {
             | PeerResponse::Links(_)
             | PeerResponse::Origin(_)
             | PeerResponse::HotKeys(_)
+            | PeerResponse::Sizes(_)
+            | PeerResponse::Erased(_)
             | PeerResponse::Time(_) => Self::NoResponse("unexpected response type from the peer".to_owned()),
         }
     }
@@ -224,6 +227,26 @@ impl Peers {
     ) -> Result<HotKeyReport, RpcError> {
         match self.send_and_wait(node, &PeerRequest::HotKeys(bucket)).await? {
             PeerResponse::HotKeys(report) => Ok(report),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Fetches the sizes of a peer's buckets.
+    pub(crate) async fn sizes(&self, node: NodeId) -> Result<NodeSizes, RpcError> {
+        match self.send_and_wait(node, &PeerRequest::Sizes).await? {
+            PeerResponse::Sizes(sizes) => Ok(sizes),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Lets a peer take a part of a step of an erasure. The part may take any time.
+    pub(crate) async fn erase(
+        &self,
+        member: NodeId,
+        request: ErasureRequest,
+    ) -> Result<Result<ErasureResponse, ErrorResponse>, RpcError> {
+        match self.send_and_wait(member, &PeerRequest::Erase { member, request: request.into() }).await? {
+            PeerResponse::Erased(result) => Ok(result),
             other => Err(RpcError::from_response(other)),
         }
     }

@@ -11,6 +11,7 @@ use chinwag_merkle::{Cutoff, EntryHash, MerkleMessage, RootHashes};
 use chinwag_protocol::admin::LinkStatus;
 use chinwag_protocol::auth::{AccessPolicy, Fingerprint};
 use chinwag_protocol::codec::{self, DecodeError};
+use chinwag_protocol::erasure::{ErasureRequest, ErasureResponse};
 use chinwag_protocol::frame::EnqueueError;
 use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
@@ -18,7 +19,7 @@ use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
 use chinwag_storage::{
     Actor, BucketId, Dependencies, Dot, DotSet, ExpiredVersions, HlcTimestamp, IndexPage, KeyState,
-    PartitionPage, RegisterKey, RegisterPage, ReplicaClocks, StateDelta, StoreKey,
+    PartitionPage, RegisterKey, RegisterPage, ReplicaClocks, StateDelta, StoreKey, StoredSizes,
 };
 use chinwag_topology::{
     AcceptorStatus, ClusterConfiguration, ConfigurationId, Epoch, EpochTag, NodeReport, QuorumRule,
@@ -139,6 +140,10 @@ pub enum PeerRequest {
     BoundedSessionRead { epoch_tag: EpochTag, read: BoundedRead, dependencies: DotSet },
     /// Requests the most costly keys that the peer has coordinated, in one bucket or in all.
     HotKeys(Option<String>),
+    /// Requests the sizes of the peer's buckets, and its free disk space.
+    Sizes,
+    /// Takes a part of a step of an erasure. The receiver checks that it is `member`.
+    Erase { member: NodeId, request: Box<ErasureRequest> },
 }
 
 impl PeerRequest {
@@ -165,6 +170,13 @@ impl PeerRequest {
                 | Self::Register { .. }
         )
     }
+}
+
+/// The response to [`PeerRequest::Sizes`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NodeSizes {
+    pub(crate) stored: StoredSizes,
+    pub(crate) free_bytes: Option<u64>,
 }
 
 /// One node's message in an exchange of access policies.
@@ -368,7 +380,10 @@ pub enum PeerResponse {
     Membership(Bytes),
     /// The result of a root comparison. `unknown` lists the replica groups for which the node cannot compute
     /// a root as of the cutoff, or which it neither owns nor stores. Groups in neither list are equal.
-    RootsCompared { differing: Vec<ReplicaGroup>, unknown: Vec<ReplicaGroup> },
+    RootsCompared {
+        differing: Vec<ReplicaGroup>,
+        unknown: Vec<ReplicaGroup>,
+    },
     /// Writes after this cutoff may still be in flight to the node. The sender should compare roots again
     /// with this cutoff.
     EarlierCutoff(Cutoff),
@@ -399,7 +414,10 @@ pub enum PeerResponse {
     /// The requested replica clock entries.
     ReplicaClocks(ReplicaClocksResponse),
     /// A CASPaxos response from the acceptor with the index `acceptor`.
-    Register { acceptor: u8, response: register::AcceptorResponse },
+    Register {
+        acceptor: u8,
+        response: register::AcceptorResponse,
+    },
     /// A page of acceptor state.
     RegistersFetched(Box<FetchRegistersResponse>),
     /// Whether the node has seen a higher vote watermark of the sender's data directory.
@@ -438,6 +456,8 @@ pub enum PeerResponse {
     ResponseDropped,
     /// The response to `HotKeys`.
     HotKeys(HotKeyReport),
+    Sizes(NodeSizes),
+    Erased(Result<ErasureResponse, ErrorResponse>),
 }
 
 /// The facts that tell whether one cluster can have replaced another.

@@ -184,7 +184,7 @@ impl WaitingPut {
 fn operations(put: &ValidatedPut) -> &[TypedOp] {
     match &put.request.mutation {
         Mutation::Apply(operations) => operations,
-        Mutation::Put { .. } => &[],
+        Mutation::Put { .. } | Mutation::PutSiblings { .. } => &[],
     }
 }
 

@@ -322,6 +322,16 @@ impl<A> PendingRequests<A> {
         Some(self.last_id << REPLICA_INDEX_BITS)
     }
 
+    /// Returns the id of the request that has started last.
+    pub(super) const fn last_id(&self) -> u64 {
+        self.last_id
+    }
+
+    /// Returns true if a request with an id of at most `id` is unfinished.
+    pub(super) fn has_request_up_to(&self, id: u64) -> bool {
+        self.requests.range(..=id).next().is_some()
+    }
+
     /// Returns the target that `tag` refers to and the request's trace id, or `None` if that response is no
     /// longer awaited.
     pub(super) fn awaited_target(&self, tag: u64) -> Option<(ReplicaTarget, Option<u64>)> {

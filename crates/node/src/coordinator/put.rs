@@ -9,11 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::stall::WriteScope;
-use chinwag_protocol::typed::TypedResult;
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Mutation, PutRequest, PutResponse, RequestOptions};
+use chinwag_protocol::typed::{Expiry, TypedError, TypedResult};
+use chinwag_protocol::wire::{
+    ErrorCode, ErrorResponse, Mutation, PutRequest, PutResponse, RequestOptions, VALUE_BYTES_LIMIT,
+};
 use chinwag_safety::without_rule;
-use chinwag_storage::{ClientContext, KeyState, NewVersion, StorePutResult};
-use chinwag_topology::{Placement, Quorum, QuorumRequirement, QuorumRule};
+use chinwag_storage::{ClientContext, KeyState, NewSiblings, NewVersion, StorePutResult};
+use chinwag_topology::{Capability, Placement, Quorum, QuorumRequirement, QuorumRule};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
@@ -25,7 +27,7 @@ use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
 use super::staleness::LoggedWrite;
 use super::{Coordinator, names, quorum_unavailable};
-use crate::buckets::{BucketKind, content, may_set_expiry};
+use crate::buckets::{BucketKind, content, may_set_expiry, siblings_limit};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget, count_in_quorum};
 use crate::cluster::{RESEND_PAUSE, RpcError};
@@ -71,7 +73,7 @@ impl ValidatedPut {
         );
         match &self.request.mutation {
             Mutation::Put { value, .. } => WriteScope::of_put(value.as_ref(), self.context.as_ref()),
-            Mutation::Apply(_) => WriteScope::Any,
+            other @ (Mutation::Apply(_) | Mutation::PutSiblings { .. }) => other.write_scope(),
         }
     }
 }
@@ -203,8 +205,36 @@ impl Coordinator {
                 self.validate_operations(&location, operations)?;
                 None
             }
+            Mutation::PutSiblings { values, context, .. } => {
+                view.require(Capability::LiveRestore, "a write of several siblings")?;
+                self.validate_siblings(&location, values)?;
+                // A context that covers nothing still keeps the write from replacing a concurrent delete.
+                Some(self.open_context(&location, Some(context), false)?.unwrap_or_default())
+            }
         };
         Ok(ValidatedPut { request: put, location, context })
+    }
+
+    /// Checks that one write can make `values` the siblings of a key.
+    pub(crate) fn validate_siblings(
+        &self,
+        location: &KeyLocation,
+        values: &[(Bytes, Expiry)],
+    ) -> Result<(), ErrorResponse> {
+        let limit = siblings_limit(&location.bucket).unwrap_or(1);
+        if !(1..=limit).contains(&values.len()) {
+            let count = values.len();
+            return Err(ErrorResponse::invalid(format!(
+                "the write has {count} siblings, but must have from 1 to {limit}"
+            )));
+        }
+        values
+            .iter()
+            .try_for_each(|(value, _)| location.check_value(Some(value), self.config.limits.value_bytes))?;
+        let total_bytes = values.iter().map(|(value, _)| value.len()).sum();
+        TypedError::check_size(total_bytes, VALUE_BYTES_LIMIT)
+            .map(drop)
+            .map_err(|error| ErrorResponse::invalid(error.to_string()))
     }
 
     /// Unseals a put's causal context. Fails if the bucket's kind forbids a context or requires one.
@@ -482,22 +512,16 @@ impl Coordinator {
         put: PutRequest,
     ) -> Result<(LocalWrite, Bytes), ErrorResponse> {
         let mut session = self.open_session(put.session.as_ref())?;
-        let written = match put.mutation {
-            Mutation::Put { value, expiry, idempotency_key, .. } if !location.bucket.kind.is_typed() => {
-                let content = content(&location.bucket, value, expiry, self.context.cluster_time.now_ms());
-                let dependencies = match &mut session {
-                    Some(session) => self.prepare_session_put(location, session)?,
-                    None => Bytes::new(),
-                };
-                let stored = self.replica.put(
-                    location,
-                    context,
-                    NewVersion { content, dependencies, idempotency_key },
-                    view.configuration.version(),
-                )?;
-                LocalWrite { stored, replies: Vec::new() }
-            }
-            mutation => self.write_typed(view, location, mutation, session.as_mut())?,
+        let written = if location.bucket.kind.is_typed() {
+            self.write_typed(view, location, put.mutation, session.as_mut())?
+        } else {
+            let dependencies = match &mut session {
+                Some(session) => self.prepare_session_put(location, session)?,
+                None => Bytes::new(),
+            };
+            let versions = self.new_versions(location, put.mutation, &dependencies)?;
+            let stored = self.replica.put(location, context, versions, view.configuration.version())?;
+            LocalWrite { stored, replies: Vec::new() }
         };
         let Some(mut session) = session else { return Ok((written, Bytes::new())) };
         let StorePutResult { dot, state, context, .. } = &written.stored;
@@ -509,6 +533,34 @@ impl Coordinator {
             session.record_write(location.group, version, self.replica.max_timestamp());
         }
         Ok((written, self.session_tokens.seal(&mut session)))
+    }
+
+    /// Returns the versions that `mutation` adds to a key that is not typed.
+    fn new_versions(
+        &self,
+        location: &KeyLocation,
+        mutation: Mutation,
+        dependencies: &Bytes,
+    ) -> Result<NewSiblings, ErrorResponse> {
+        let now_ms = self.context.cluster_time.now_ms();
+        let version = |value, expiry, idempotency_key| NewVersion {
+            content: content(&location.bucket, value, expiry, now_ms),
+            dependencies: dependencies.clone(),
+            idempotency_key,
+        };
+        let versions = match mutation {
+            Mutation::Put { value, expiry, idempotency_key, .. } => {
+                Some(version(value, expiry, idempotency_key).into())
+            }
+            Mutation::PutSiblings { values, idempotency_key, .. } => {
+                let mut all = (0..).zip(values).map(|(index, (value, expiry))| {
+                    version(Some(value), Some(expiry), Some(idempotency_key.wrapping_add(index)))
+                });
+                all.next().map(|first| NewSiblings { first, others: all.collect() })
+            }
+            Mutation::Apply(_) => None,
+        };
+        versions.ok_or_else(|| ErrorResponse::internal("a write without a value has passed validation"))
     }
 
     /// Orders a put after the session's earlier requests. Returns the dependencies to store with the put.

@@ -40,7 +40,7 @@ impl WaitingWrite {
 
 impl Coordinator {
     /// Checks `operations` against the bucket's kind, settings and value size limit.
-    pub(super) fn validate_operations(
+    pub(crate) fn validate_operations(
         &self,
         location: &KeyLocation,
         operations: &[TypedOp],
@@ -121,6 +121,9 @@ impl Coordinator {
             Mutation::Put { value: None, .. } => vec![TypedOp::Delete],
             Mutation::Put { value: Some(value), expiry, .. } => {
                 vec![TypedOp::Set(value, SetOptions { expiry, ..SetOptions::default() })]
+            }
+            Mutation::PutSiblings { .. } => {
+                return Err(ErrorResponse::internal("a typed bucket cannot store siblings"));
             }
         };
         let cluster_ms = self.context.cluster_time.now_ms();

@@ -245,7 +245,10 @@ impl RegisterAcceptor {
 }
 
 fn presence(value: Option<&RegisterValue>) -> RegisterPresence {
-    value.map_or(RegisterPresence::Absent, |value| RegisterPresence::Present(value.expires_at_ms))
+    value.map_or(RegisterPresence::Absent, |value| RegisterPresence::Present {
+        expires_at_ms: value.expires_at_ms,
+        value_bytes: value.value.len(),
+    })
 }
 
 /// Returns whether the encoded record of a register holds a value.

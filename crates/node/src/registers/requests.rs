@@ -161,7 +161,9 @@ impl RegisterService {
                 self.context.stalls.check(WriteScope::of_register_list(change.expect.as_ref()), began)?;
                 list = Some(Box::new(self.validate_list(&location, &change.operations, session.clone())?));
             }
-            RegisterOperation::GarbageCollect | RegisterOperation::Expire => {
+            RegisterOperation::GarbageCollect
+            | RegisterOperation::Expire
+            | RegisterOperation::ForgetReplies(_) => {
                 return Err(ErrorResponse::invalid("clients cannot request garbage collection of registers"));
             }
             RegisterOperation::Read | RegisterOperation::Resolve(_) => {}

@@ -221,7 +221,7 @@ pub(crate) async fn repair(
 }
 
 /// Fails if `peer` is down or does not respond to this node.
-async fn check_reachable(repair: &RepairService, peer: NodeId) -> Result<(), RoundError> {
+pub(super) async fn check_reachable(repair: &RepairService, peer: NodeId) -> Result<(), RoundError> {
     if let Some(error) = why_unreachable(&repair.peers.view(), peer) {
         return Err(error);
     }

@@ -38,7 +38,7 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 }
 
 /// Removes all records of a deleted bucket.
-async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<(), WriteError> {
+pub(super) async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<(), WriteError> {
     let mut purge = repair.store.purge_bucket(bucket_id(bucket), bucket.kind.has_registers());
     loop {
         match repair.step(|| purge.step(&repair.store)).await {

@@ -115,7 +115,7 @@ impl RepairService {
 
 /// Makes one pass over the hints for `target`. `rerouted` is the configuration under which the hints of an
 /// unavailable target were last checked for keys that it no longer owns.
-async fn deliver_all(repair: &RepairService, target: NodeId, rerouted: &mut Option<EpochTag>) {
+pub(super) async fn deliver_all(repair: &RepairService, target: NodeId, rerouted: &mut Option<EpochTag>) {
     let view = repair.peers.view();
     let epoch_tag = Some(view.configuration.id().epoch_tag());
     let is_alive = repair.accepts_hints(&view, target);

@@ -79,7 +79,10 @@ pub(super) async fn reclaim_expired(repair: &RepairService) {
     stream::iter(groups).for_each_concurrent(ExchangeSize::Large.concurrency(), reclaim).await;
 }
 
-async fn reclaim_group(repair: &RepairService, group: ReplicaGroup) -> Result<(), ReclamationError> {
+pub(super) async fn reclaim_group(
+    repair: &RepairService,
+    group: ReplicaGroup,
+) -> Result<(), ReclamationError> {
     let view = repair.peers.view();
     let Some(peers) = repair.all_other_primaries(&view, group) else { return Ok(()) };
     let epoch_tag = view.epoch_tag(group);

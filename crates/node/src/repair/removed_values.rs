@@ -68,7 +68,7 @@ async fn free_in_records(repair: &RepairService) {
     }
 }
 
-async fn free_in_bucket(
+pub(super) async fn free_in_bucket(
     repair: &RepairService,
     group: ReplicaGroup,
     bucket: BucketId,

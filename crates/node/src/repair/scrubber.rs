@@ -1,6 +1,7 @@
 //! The scrubber: keeps the Merkle trees consistent with the stored records while the node serves requests. It
 //! rebuilds dirty leaves after a crash, splits the leaves that have grown too large, checkpoints the digests,
-//! and regularly reads all records to detect corruption. It also makes an idle store release memory.
+//! and regularly reads all records to detect corruption. It also recounts the sizes of buckets, and makes an idle
+//! store release memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,8 @@ const TICK: Duration = Duration::from_secs(1);
 const LEAVES_PER_TICK: u64 = 4;
 /// The most bytes that a scrub reads on average. A pass over 5 GiB takes an hour.
 const BYTES_PER_TICK: u64 = 1536 << 10;
+/// The most steps of recounting the sizes of buckets in one tick: about 8,000 records, or 4 MiB.
+const RECOUNT_STEPS_PER_TICK: usize = 16;
 /// The pause between two passes of the scrubber.
 const PASS_PAUSE: Duration = Duration::from_secs(60);
 /// The interval between checkpoints of the Merkle digests.
@@ -44,6 +47,11 @@ async fn maintain_leaves(repair: &RepairService) {
         ticks.tick().await;
         ok_or_log(rebuild_dirty_leaves(repair).await);
         while ok_or_log(repair.step(|| repair.store.split_leaves()).await) == Some(true) {}
+        for _ in 0..RECOUNT_STEPS_PER_TICK {
+            if ok_or_log(repair.step(|| repair.store.recount_sizes()).await) != Some(true) {
+                break;
+            }
+        }
     }
 }
 
@@ -72,6 +80,7 @@ async fn scrub(repair: &RepairService) {
 async fn checkpoint(repair: &RepairService) {
     loop {
         sleep(CHECKPOINT_INTERVAL).await;
+        repair.store.save_sizes();
         let mut next = Some(CheckpointCursor::default());
         while let Some(cursor) = next {
             next = ok_or_log(repair.step(|| repair.store.step_checkpoint(cursor)).await).flatten();

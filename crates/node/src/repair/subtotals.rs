@@ -38,7 +38,7 @@ async fn fold_group(repair: &RepairService, group: ReplicaGroup) -> Result<(), R
     let requests = peers.into_iter().map(|peer| rpc.fetch_group_clock(peer, group, view.epoch_tag(group)));
     let clocks = timeout(PEER_TIMEOUT, try_join_all(requests)).await??;
     for key in repair.store.confirm_lineage(group, &clocks) {
-        repair.step(|| repair.store.fold_subtotals(&key, repair.context.cluster_time.now_ms())).await?;
+        repair.step(|| repair.store.compact_typed(&key, repair.context.cluster_time.now_ms())).await?;
     }
     Ok(())
 }

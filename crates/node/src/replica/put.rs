@@ -4,7 +4,7 @@ use bytes::Bytes;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, VALUE_BYTES_LIMIT};
 use chinwag_safety::without_rule;
 use chinwag_storage::{
-    AdmissionError, ClientContext, Content, DotSet, KeyState, NewVersion, StorePutResult, StoredSibling,
+    AdmissionError, ClientContext, Content, DotSet, KeyState, NewSiblings, StorePutResult, StoredSibling,
     TypedKey, WriteError, WrittenAt,
 };
 use chinwag_topology::ClusterVersion;
@@ -19,30 +19,30 @@ const SIBLING_OVERHEAD_BYTES: usize = 32;
 const SIBLING_WARNING_THRESHOLD: u64 = 25;
 
 impl Replica {
-    /// Creates the new version for a put, according to the bucket's kind.
+    /// Creates the new versions for a put, according to the bucket's kind.
     pub(crate) fn put(
         &self,
         location: &KeyLocation,
         context: Option<&ClientContext>,
-        version: NewVersion,
+        versions: NewSiblings,
         cluster_version: ClusterVersion,
     ) -> Result<StorePutResult, ErrorResponse> {
         let now_ms = self.context.cluster_time.now_ms();
         match location.bucket.kind {
             BucketKind::Siblings => {
-                let value_bytes = version.content.value_bytes();
+                let added = (1 + versions.others.len(), versions.value_bytes());
                 let check = |state: &KeyState, replaced: &DotSet| {
-                    check_siblings(location, state, replaced, value_bytes, now_ms)
+                    check_siblings(location, state, replaced, added, now_ms)
                 };
                 // A clock that may be wrong must neither remove values nor shorten the retention of a delete.
                 let reliable_ms = self.context.cluster_time.reliable_ms();
                 let expired_by_ms = reliable_ms.unwrap_or(0);
-                let written_at = match (&version.content, reliable_ms) {
+                let written_at = match (&versions.first.content, reliable_ms) {
                     (Content::Tombstone, None) => WrittenAt::Unconfirmed(now_ms),
                     _ => WrittenAt::Wall(now_ms),
                 };
                 let written =
-                    self.store.put_if(&location.key, context, version, written_at, expired_by_ms, check);
+                    self.store.put_if(&location.key, context, versions, written_at, expired_by_ms, check);
                 let written = written.map_err(|error| cannot_write(&error))??;
                 self.record_sibling_count(location, written.state.visible_siblings(now_ms).count());
                 Ok(written)
@@ -51,7 +51,7 @@ impl Replica {
                 self.context.cluster_time.persist_high_water(&self.store);
                 let written = self
                     .store
-                    .put_lww(&location.key, version, self.hlc.now(cluster_version))
+                    .put_lww(&location.key, versions.first, self.hlc.now(cluster_version))
                     .map_err(|error| cannot_write(&error))?;
                 if let Some(timestamp) = written.timestamp {
                     self.hlc.observe(timestamp);
@@ -115,7 +115,7 @@ fn check_siblings(
     location: &KeyLocation,
     state: &KeyState,
     replaced: &DotSet,
-    value_bytes: usize,
+    (added_count, value_bytes): (usize, usize),
     now_ms: u64,
 ) -> Result<(), ErrorResponse> {
     let counted =
@@ -128,8 +128,8 @@ fn check_siblings(
     let (count, bytes) = (counted.len(), counted.iter().map(size).sum::<usize>());
     let limit = location.bucket.siblings_max.unwrap_or(SIBLINGS_MAX);
     let total_bytes = bytes + value_bytes;
-    let description = if count >= limit {
-        format!("too many siblings: this write would leave {}, and the limit is {limit}", count + 1)
+    let description = if count + added_count > limit {
+        format!("too many siblings: this write would leave {}, and the limit is {limit}", count + added_count)
     } else if count > 0 && total_bytes > VALUE_BYTES_LIMIT {
         format!(
             "the key's siblings are too large: this write would leave {total_bytes} bytes, and the limit \

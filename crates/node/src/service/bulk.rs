@@ -36,7 +36,7 @@ use crate::coordinator::import::ImportedPage;
 /// An exported page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
 /// The dot of the first sibling of an exported key. The source's dots would only take space.
-const FIRST_EXPORTED_DOT: Dot = Dot::new(Actor(0), 1);
+pub(super) const FIRST_EXPORTED_DOT: Dot = Dot::new(Actor(0), 1);
 
 impl NodeService {
     pub(super) async fn handle_bulk(&self, request: BulkRequest) -> Result<BulkResponse, ErrorResponse> {
@@ -55,6 +55,7 @@ impl NodeService {
                 self.catalog().await.map(BulkResponse::Catalog)
             }
             BulkRequest::Import(request) => self.import(request).await.map(|()| BulkResponse::Imported),
+            BulkRequest::Decode { bucket, keys } => self.decode_keys(&bucket, keys).await,
             BulkRequest::Finish { bucket, nonce } => {
                 self.finish_import(&bucket, nonce).await?;
                 self.catalog().await.map(BulkResponse::Catalog)
@@ -250,12 +251,7 @@ impl NodeService {
     ) -> Result<(), ErrorResponse> {
         let view = &self.peers.view();
         check_bucket(view, &bucket)?;
-        if keys.len() > BULK_KEYS_MAX {
-            return Err(ErrorResponse::invalid(format!(
-                "the import has too many keys: {} exceeds the limit of {BULK_KEYS_MAX}",
-                keys.len()
-            )));
-        }
+        check_page_size(keys.len())?;
         let mut registers = Vec::new();
         let mut pages = BTreeMap::<ReplicaGroup, ImportedPage>::new();
         for (seq, ExportedKey { key, data }) in keys {
@@ -275,8 +271,21 @@ impl NodeService {
     }
 }
 
+pub(super) fn check_page_size(keys: usize) -> Result<(), ErrorResponse> {
+    if keys > BULK_KEYS_MAX {
+        return Err(ErrorResponse::invalid(format!(
+            "the import has too many keys: {keys} exceeds the limit of {BULK_KEYS_MAX}"
+        )));
+    }
+    Ok(())
+}
+
 /// Decodes an exported key of a bucket of `kind`, and numbers its versions from `first_dot` on.
-fn imported_state(data: ExportedData, kind: BucketKind, first_dot: Dot) -> Result<KeyState, ErrorResponse> {
+pub(super) fn imported_state(
+    data: ExportedData,
+    kind: BucketKind,
+    first_dot: Dot,
+) -> Result<KeyState, ErrorResponse> {
     let state = match data {
         ExportedData::Siblings { count, state } | ExportedData::RetainedDelete { count, state }
             if !kind.has_registers() =>

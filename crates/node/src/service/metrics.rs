@@ -10,13 +10,13 @@ use chinwag_protocol::auth::CredentialStatus;
 use chinwag_protocol::frame;
 use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
-use chinwag_storage::KeyCounts;
-use chinwag_storage::{HintBacklog, StoreStatistics};
+use chinwag_storage::{DataSize, HintBacklog, KeyCounts, StoreStatistics};
 use chinwag_topology::ReplicaGroup;
 
 use super::NodeService;
-use crate::buckets::bucket_id;
+use crate::buckets::{Bucket, bucket_id};
 use crate::cluster::gossip;
+use crate::cluster::wire::NodeSizes;
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::OutcomeCounters;
 use crate::counters::{HighWaterMark, QueueLoad};
@@ -40,6 +40,7 @@ pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
     hints(service, &mut metrics);
     anti_entropy(service, &mut metrics);
     storage(service, &mut metrics);
+    sizes(service, &mut metrics);
     caches_and_engine(service, &mut metrics);
     background(service, &mut metrics);
     queues(service, &mut metrics);
@@ -306,6 +307,22 @@ fn storage(service: &NodeService, metrics: &mut Vec<Metric>) {
     metrics.push(catalog::STORAGE_CORRUPT_RECORDS.with_value(counters.corrupt_records));
     metrics.push(catalog::STORAGE_DUPLICATE_DOTS.with_value(counters.reused_dots));
     metrics.push(catalog::STORAGE_ACTOR_CHANGES.with_value(counters.actor_renewals));
+}
+
+fn sizes(service: &NodeService, metrics: &mut Vec<Metric>) {
+    let (view, NodeSizes { stored, free_bytes }) = (service.peers.view(), service.own_sizes());
+    let by_bucket = |field: fn(&DataSize) -> u64| {
+        let of_bucket = |bucket: &Bucket| {
+            sample(&[("bucket", &bucket.name)], stored.buckets.get(&bucket_id(bucket)).map_or(0, field))
+        };
+        view.configuration.buckets().iter().map(of_bucket).collect()
+    };
+    metrics.push(catalog::BUCKET_KEYS.with_samples(by_bucket(|size| size.keys)));
+    metrics.push(catalog::BUCKET_BYTES.with_samples(by_bucket(|size| size.bytes)));
+    metrics.push(catalog::STORAGE_RECOUNTING.with_value(stored.is_estimate.into()));
+    metrics.push(
+        catalog::STORAGE_FREE_BYTES.with_samples(Vec::from_iter(free_bytes.map(|bytes| sample(&[], bytes)))),
+    );
 }
 
 fn caches_and_engine(service: &NodeService, metrics: &mut Vec<Metric>) {

@@ -279,6 +279,12 @@ impl NodeService {
                 PeerResponse::Origin(node.topology.origin_for(from).await)
             }),
             PeerRequest::HotKeys(bucket) => send(PeerResponse::HotKeys(self.own_hot_keys(bucket.as_deref()))),
+            PeerRequest::Sizes => send(PeerResponse::Sizes(self.own_sizes())),
+            PeerRequest::Erase { member, request } => {
+                self.spawn_handler_as(member, reply(), async move |node| {
+                    PeerResponse::Erased(node.erase_locally(&request).await)
+                })
+            }
             PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
             PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
             PeerRequest::StorageUsage => self

@@ -1,10 +1,13 @@
-//! The audit log: events with the `tracing` target `audit`, for administrative requests and for denials.
+//! The audit log: events with the `tracing` target `audit`, for administrative requests, for changes of many keys, and for
+//! denials.
 
 use std::net::IpAddr;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
-use super::{AccessRequest, Permission};
+use super::{AccessLevel, AccessRequest, Permission};
 use crate::bulk::BulkRequest;
 use crate::wire::{ErrorResponse, Request};
 
@@ -12,10 +15,67 @@ use crate::wire::{ErrorResponse, Request};
 /// otherwise fill the disk.
 const DENIALS_PER_SECOND_MAX: u64 = 20;
 
-/// Logs an administrative request that was authorized and is about to be executed.
-pub(super) fn log_administrative(principal: &str, remote: IpAddr, request: &Request) {
-    let (action, permission) = request.permission();
+/// A change of many keys that a client is about to make with ordinary writes, which the audit log does not record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// The change.
+    pub change: AnnouncedChange,
+    /// The bucket's name.
+    pub bucket: String,
+    /// The prefix of the keys that may change.
+    pub prefix: Bytes,
+}
+
+/// The change of an [`Announcement`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AnnouncedChange {
+    /// All the keys are deleted.
+    DeletePrefix,
+    /// A backup's values are written to the keys that are absent.
+    RestoreAbsent,
+    /// A backup's values are written to the keys that are absent or differ.
+    RestoreReplacing,
+    /// The Redis command `FLUSHDB`.
+    FlushDb,
+    /// The Redis command `FLUSHALL`, which is announced for each bucket.
+    FlushAll,
+}
+
+impl Announcement {
+    pub(super) fn permission(&self) -> (&'static str, Permission<'_>) {
+        let action = match self.change {
+            AnnouncedChange::DeletePrefix => "delete-prefix",
+            AnnouncedChange::RestoreAbsent => "restore-absent",
+            AnnouncedChange::RestoreReplacing => "restore-replacing",
+            AnnouncedChange::FlushDb => "flushdb",
+            AnnouncedChange::FlushAll => "flushall",
+        };
+        (action, Permission::Keys { level: AccessLevel::Write, bucket: &self.bucket, prefix: &self.prefix })
+    }
+}
+
+/// Escapes and shortens a name that comes from a client and goes to the log.
+pub(super) fn escaped(name: &[u8]) -> String {
+    const BYTES_MAX: usize = 128;
+    name.get(..BYTES_MAX).unwrap_or(name).escape_ascii().to_string()
+}
+
+/// Logs a request that was authorized and is about to be executed, if it is administrative or an announcement.
+pub(super) fn log_request(
+    principal: &str,
+    remote: IpAddr,
+    request: &Request,
+    (action, permission): (&str, Permission<'_>),
+) {
     let detail = match (request, permission) {
+        (Request::Announce(announcement), _) => Some(format!(
+            "bucket {}, prefix '{}'",
+            escaped(announcement.bucket.as_bytes()),
+            escaped(&announcement.prefix)
+        )),
+        _ if !permission.is_administrative() => return,
+        // The log has the start of an erasure.
+        (Request::Erase(_), _) => return,
         // Every standalone gateway polls twice a second.
         (Request::Access(AccessRequest::Poll(_)), _) => return,
         (Request::Access(AccessRequest::Change(change)), _) => Some(change.to_string()),
@@ -43,7 +103,7 @@ pub(super) fn log_administrative(principal: &str, remote: IpAddr, request: &Requ
             BulkRequest::Prepare { bucket, .. } => Some(format!("bucket {}", bucket.name)),
             BulkRequest::Finish { bucket, .. } => Some(format!("bucket {}", bucket.name)),
             // Like other writes of keys, the pages of an import are too many to log.
-            BulkRequest::Import(_) => return,
+            BulkRequest::Import(_) | BulkRequest::Decode { .. } => return,
             BulkRequest::Catalog
             | BulkRequest::CheckBuckets(_)
             | BulkRequest::Export(_)

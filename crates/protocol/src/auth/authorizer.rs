@@ -128,16 +128,14 @@ impl Principal {
         }
     }
 
-    /// Checks that the principal may send `request`. Logs denials and administrative requests.
+    /// Checks that the principal may send `request`. Logs denials, administrative requests and announcements.
     ///
     /// # Errors
     /// The errors of [`Principal::require`].
     pub fn authorize(&self, request: &Request) -> Result<(), ErrorResponse> {
         let (action, permission) = request.permission();
         self.require(action, permission)?;
-        if permission.is_administrative() {
-            audit::log_administrative(self.name(), self.0.remote, request);
-        }
+        audit::log_request(self.name(), self.0.remote, request, (action, permission));
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::audit::escaped;
 use super::is_valid_name;
 use crate::bulk::{BulkRequest, ExportRequest};
 use crate::register::RegisterOperation;
@@ -72,11 +73,8 @@ impl<'a> Permission<'a> {
 }
 
 impl fmt::Display for Permission<'_> {
-    /// Writes the narrowest grant that confers the permission. The names come from a client and go to the log,
-    /// so they are escaped and shortened.
+    /// Writes the narrowest grant that confers the permission.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const BYTES_MAX: usize = 128;
-        let escaped = |bytes: &[u8]| bytes.get(..BYTES_MAX).unwrap_or(bytes).escape_ascii().to_string();
         match *self {
             Self::Authenticated => f.write_str("any"),
             Self::Keys { level, bucket, prefix: [] } | Self::SomeKeys(level, bucket) => {
@@ -111,7 +109,8 @@ impl Request {
                     | RegisterOperation::Apply(_)
                     | RegisterOperation::Resolve(_)
                     | RegisterOperation::GarbageCollect
-                    | RegisterOperation::Expire => Write,
+                    | RegisterOperation::Expire
+                    | RegisterOperation::ForgetReplies(_) => Write,
                 };
                 ("register", Permission::keys(level, &request.bucket, &request.key))
             }
@@ -140,6 +139,9 @@ impl Request {
             Self::FirstId => ("operation-id", Authenticated),
             Self::Status | Self::QuickStatus => ("status", Monitor),
             Self::Links => ("links", Monitor),
+            Self::Sizes => ("sizes", Monitor),
+            Self::Announce(announcement) => announcement.permission(),
+            Self::BeginErasure | Self::Erase(_) => ("erase", Admin),
             Self::Metrics => ("metrics", Monitor),
             Self::AntiEntropy { .. } => ("anti-entropy-status", Monitor),
             Self::WatchMembers { .. } => ("watch-members", Monitor),
@@ -158,6 +160,7 @@ impl Request {
                 BulkRequest::Prepare { .. } => ("prepare-import", Admin),
                 BulkRequest::CheckBuckets(_) => ("check-import", Admin),
                 BulkRequest::Finish { .. } => ("finish-import", Admin),
+                BulkRequest::Decode { bucket, .. } => ("decode-backup", Permission::bucket_admin(bucket)),
                 // The importer chooses the dots, which other buckets share through their replica groups.
                 BulkRequest::Import(_) => ("import", Admin),
             },

@@ -1,5 +1,5 @@
 //! The engine's background work: one worker runs each memtable flush, and another compacts, outlines,
-//! rewrites, scrubs and salvages SSTables.
+//! rewrites, erases, scrubs and salvages SSTables.
 //!
 //! In production each worker has a thread. A simulation calls the workers itself.
 
@@ -115,9 +115,11 @@ impl Flusher {
     }
 
     fn finish(&self, job: FlushJob) {
-        if let Err(error) = self.wal_directories.remove_through(job.segment) {
+        let removal = self.wal_directories.remove_through(job.segment);
+        if let Err(error) = &removal {
             tracing::warn!(%error, "cannot remove a WAL segment that is no longer needed");
         }
+        self.files.erasure.record_flush(&self.files, job.last_batch, &removal);
         (job.on_flushed)();
         self.files.maintenance.request(PendingMaintenance::add_new_files);
     }
@@ -233,6 +235,9 @@ pub(super) fn maintain(files: &EngineFiles) -> lsm_tree::Result<bool> {
         }
     } else {
         drop(pending);
+        if let Some(stepped) = files.erasure.step(files) {
+            return or_salvage(files, stepped.map(|()| true));
+        }
         let stepped =
             files.garbage_collector.lock().as_mut().map_or(Ok(false), |collector| collector.step(files));
         return or_salvage(files, stepped);

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use super::background::{BackgroundWorkers, FlushJob, Flusher, MaintenanceQueue, PendingMaintenance};
 use super::device::{Device, SystemDevice};
 use super::directory::{EngineOpenError, LockedDirectory};
+use super::erasure::{self, Erasure, ErasureStatus};
 use super::garbage_collector::GarbageCollector;
 use super::losses::{KeyRange, LossReport, LostRange};
 use super::mirror::mirror_sstables;
@@ -120,12 +121,13 @@ pub(super) struct EngineFiles {
     pub(super) garbage_collector: Mutex<Option<GarbageCollector>>,
     /// See [`EngineStatistics::reclaimable_bytes`].
     pub(super) reclaimable_bytes: AtomicU64,
+    pub(super) erasure: Erasure,
     /// The keys at which a read last met corruption.
     suspect: Mutex<Option<LostRange>>,
     /// Held while `suspect` is salvaged.
     salvaging: Mutex<()>,
     device: Arc<dyn Device>,
-    directory: LockedDirectory,
+    pub(super) directory: LockedDirectory,
 }
 
 /// The first of the two steps of [`DiskEngine::open`]. Between the steps, a caller can check whether it may use the data
@@ -425,6 +427,21 @@ impl Engine for DiskEngine {
         }
     }
 
+    fn start_erasure(&self) {
+        let Ok(files) = self.files() else { return };
+        files.erasure.start(self.memtables.last_batch());
+        if files.can_start_flush() {
+            self.memtables.request_further_flush();
+        } else {
+            files.erasure.fail(erasure::NO_SPACE);
+        }
+    }
+
+    fn erasure_status(&self) -> ErasureStatus {
+        self.files()
+            .map_or_else(|error| ErasureStatus::Failed(error.to_string()), |files| files.erasure.status())
+    }
+
     fn release_memory(&self) {
         if self.memtables.bytes() >= IDLE_MEMTABLE_BYTES_MAX
             && self.files().is_ok_and(|it| it.can_start_flush())
@@ -438,6 +455,7 @@ impl Engine for DiskEngine {
         let statistics = files.sstables.statistics();
         EngineStatistics {
             reclaimable_bytes: files.reclaimable_bytes.load(Relaxed).min(statistics.sstable_bytes),
+            free_bytes: files.free_bytes(),
             ..statistics
         }
     }
@@ -493,6 +511,7 @@ impl EngineFiles {
             maintenance: requests,
             garbage_collector: Mutex::default(),
             reclaimable_bytes: AtomicU64::default(),
+            erasure: Erasure::default(),
             suspect: Mutex::default(),
             salvaging: Mutex::default(),
             device,

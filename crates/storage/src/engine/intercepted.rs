@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, DiskReader, Durability, Engine, EngineHealth,
-    EngineRead, EngineStatistics, LossReport, ReadError, ScanLimit, ScanPage, WriteBatch,
+    EngineRead, EngineStatistics, ErasureStatus, LossReport, ReadError, ScanLimit, ScanPage, WriteBatch,
 };
 
 /// The behavior that an [`InterceptedEngine`] changes. The default methods change nothing.
@@ -122,6 +122,14 @@ impl Engine for InterceptedEngine {
 
     fn scrub(&self, bytes: u64) {
         self.inner.scrub(bytes);
+    }
+
+    fn start_erasure(&self) {
+        self.inner.start_erasure();
+    }
+
+    fn erasure_status(&self) -> ErasureStatus {
+        self.inner.erasure_status()
     }
 
     fn release_memory(&self) {

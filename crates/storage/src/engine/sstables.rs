@@ -32,6 +32,7 @@ pub(super) use garbage::GarbageEstimate;
 use handles::FileOpener;
 use itertools::{EitherOrBoth, Itertools as _};
 use lsm_tree::compaction::Leveled;
+use lsm_tree::file::TABLES_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree, InternalValue, Metrics, SeqNo, ValueType};
 pub(super) use outline::OUTLINES;
 use outline::Outline;
@@ -41,6 +42,7 @@ pub(super) use salvage::{CATALOG, DATABASE, LOSSES, REWRITTEN};
 use salvage::{SalvagedFile, SsTableInventory};
 use tokio::time::Instant;
 
+use super::files::{if_present, sync_directory};
 use super::losses::{KeyRange, LossReport, LostRange};
 use super::memtable::Memtable;
 use super::scan::PageBudget;
@@ -248,15 +250,33 @@ impl SsTables {
         }
         drop(shared);
         // A flush writes its outline before the file is among the runs.
-        let Some(_exclusive) = self.maintenance.try_write() else { return Ok(false) };
+        if let Some(exclusive) = self.maintenance.try_write() {
+            self.remove_obsolete_outlines(&exclusive)?;
+        }
+        Ok(false)
+    }
+
+    fn remove_obsolete_outlines(&self, _exclusive: &RwLockWriteGuard<'_, ()>) -> io::Result<()> {
         let runs = self.runs();
         let root = &self.opener.root;
         let live = BTreeSet::from_iter(runs.iter().flatten().map(|table| Outline::path(root, &table.file)));
         salvage::list_files(&root.join(OUTLINES))?
             .iter()
             .filter(|path| !live.contains(*path))
-            .try_for_each(fs::remove_file)?;
-        Ok(false)
+            .try_for_each(fs::remove_file)
+    }
+
+    /// Durably removes the files that compactions, rewrites and salvage have left behind.
+    pub(super) fn remove_obsolete_files(&self) -> lsm_tree::Result<()> {
+        let exclusive = self.maintenance.write();
+        // Opening the tree removes the SSTables that are not in its manifest.
+        self.current.write().needs_reopening = true;
+        self.reopen_locked(&exclusive)?;
+        self.remove_obsolete_outlines(&exclusive)?;
+        let root = &self.opener.root;
+        if_present(fs::remove_file(SalvagedFile::path(root)))?;
+        if_present(sync_directory(&root.join(OUTLINES)))?;
+        Ok(sync_directory(&root.join(DATABASE).join(TABLES_FOLDER))?)
     }
 
     /// Runs `change`, which may add and remove files, and then updates the catalog.

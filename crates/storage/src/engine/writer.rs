@@ -277,8 +277,7 @@ impl WalWriter {
     /// Requests a memtable flush, and waits until it is complete.
     #[cfg(test)]
     pub(super) fn flush(&self) {
-        self.shared.state.lock().flush_requested = true;
-        self.shared.progress.wake_writer_thread();
+        self.memtables().request_further_flush();
         while self.shared.state.lock().is_flushing() {
             std::thread::yield_now();
         }

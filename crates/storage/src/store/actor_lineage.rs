@@ -14,18 +14,16 @@
 //! effect is that a new lineage begins.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
-use bytes::Bytes;
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
 
 use super::replica::StoreState;
-use super::{Store, WriteError, metadata};
+use super::{Store, metadata};
 use crate::engine::{ColumnFamily, ReadError, WriteBatch};
 use crate::format;
 use crate::key::StoreKey;
-use crate::version::{Actor, Dependencies, DotSet, KeyState};
+use crate::version::{Actor, DotSet, KeyState};
 
 /// The name of the metadata record that lists the lineage. It exists only between a clean shutdown and the next
 /// start.
@@ -73,7 +71,7 @@ impl Store {
 
     /// Allows writes in `group` to fold the subtotals from before this store's clean restarts, if that is safe.
     /// `peer_clocks` are the current replica clocks of all other replicas. Returns the keys that were written
-    /// before, which the caller should pass to [`fold_subtotals`](Self::fold_subtotals).
+    /// before, which the caller should pass to [`compact_typed`](Self::compact_typed).
     pub fn confirm_lineage(&self, group: ReplicaGroup, peer_clocks: &[DotSet]) -> BTreeSet<StoreKey> {
         let mut inner = self.lock();
         let current = inner.identity.actor;
@@ -91,22 +89,6 @@ impl Store {
             return inner.lineage.waiting.remove(&group).unwrap_or_default();
         }
         BTreeSet::new()
-    }
-
-    /// Folds the subtotals of a typed key with a write that does not change its value. `now_ms` is the time in
-    /// milliseconds since 1970.
-    ///
-    /// # Errors
-    /// See [`WriteError`].
-    pub fn fold_subtotals(&self, key: &StoreKey, now_ms: u64) -> Result<(), WriteError> {
-        if self.get(key)?.is_some() {
-            let Ok(_) = self.put_typed(key, now_ms, 0, |_, state| {
-                Ok::<_, Infallible>(
-                    state.dependencies().as_ref().map_or_else(Bytes::new, Dependencies::encode),
-                )
-            })?;
-        }
-        Ok(())
     }
 }
 

@@ -242,7 +242,7 @@ fn entry(layout: &GroupLayout, key: &StoreKey, state: &KeyState) -> Option<Index
 pub(super) fn set_register(batch: &mut WriteBatch, key: &RegisterKey, presence: RegisterPresence) {
     let entry = match presence {
         RegisterPresence::Absent => None,
-        RegisterPresence::Present(expires_at_ms) => {
+        RegisterPresence::Present { expires_at_ms, .. } => {
             Some(IndexBody { partition: key.group().partition, expires_at_ms })
         }
     };

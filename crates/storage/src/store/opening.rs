@@ -89,7 +89,7 @@ impl StoreOptions {
             history_bytes: 96 << 20,
             hint_bytes_max: 256 << 20,
             hlc: None,
-            register_presence: |_| RegisterPresence::Present(None),
+            register_presence: |_| RegisterPresence::Present { expires_at_ms: None, value_bytes: 0 },
             change_log_entries: 100_000,
             clock_runs_max: 64,
         }
@@ -210,6 +210,7 @@ fn open_with(
         leaves: LeafMaintenance::default(),
         open_scans: OpenScans::default(),
         time_index: TimeIndex::default(),
+        sizes: Arc::default(),
         peer_clocks: PeerClocks::default(),
         purged_deletes: PurgedDeletes::default(),
         unconfirmed_deletes: UnconfirmedDeletes::default(),
@@ -232,7 +233,9 @@ fn open_with(
     };
     inner.load_state(losses)?;
     let mut batch = WriteBatch::default();
-    inner.open_lineage(losses.is_empty() && inner.counters.corrupt_records == 0, &mut batch)?;
+    let is_intact = losses.is_empty() && inner.counters.corrupt_records == 0;
+    inner.load_sizes(previous_generation, is_intact)?;
+    inner.open_lineage(is_intact, &mut batch)?;
     put_identity(&mut batch, &inner.identity, inner.forest.layout());
     engine.commit(batch.synced()).wait()?;
     Ok(inner)

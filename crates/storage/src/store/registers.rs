@@ -4,6 +4,7 @@
 //! store does not interpret a vote, and never treats a corrupt one as absent.
 
 use super::nonblocking::slow_reads;
+use super::sizes::{DataSize, SizeCounters};
 use super::vote_losses::{VoteIntegrity, VoteLosses};
 use super::{ChangeLogs, Store, WriteError, admit_delete, admit_from_reserve, index};
 use crate::engine::{
@@ -32,6 +33,9 @@ pub struct RegisterStore {
     engine: Arc<dyn Engine>,
     change_logs: Arc<ChangeLogs>,
     damage: Arc<VoteLosses>,
+    sizes: Arc<SizeCounters>,
+    /// See [`StoreOptions::register_presence`](super::StoreOptions::register_presence).
+    presence_of: fn(&[u8]) -> RegisterPresence,
 }
 
 /// One page of the registers of a replica group, in key order.
@@ -50,8 +54,13 @@ pub struct RegisterPage<T> {
 pub enum RegisterPresence {
     /// The record holds no value.
     Absent,
-    /// The record holds a value, with its expiry time in milliseconds since 1970 if it has one.
-    Present(Option<u64>),
+    /// The record holds a value.
+    Present {
+        /// The value's expiry time in milliseconds since 1970, if it has one.
+        expires_at_ms: Option<u64>,
+        /// The value's length.
+        value_bytes: usize,
+    },
 }
 
 /// An entry in the index of the registers that need a later visit. Times are in milliseconds since 1970.
@@ -69,7 +78,7 @@ impl RegisterPresence {
     pub fn absence(self, now_ms: u64) -> Option<RegisterAbsence> {
         match self {
             Self::Absent => Some(RegisterAbsence::Since(now_ms)),
-            Self::Present(expires_at_ms) => expires_at_ms.map(RegisterAbsence::ExpiresAt),
+            Self::Present { expires_at_ms, .. } => expires_at_ms.map(RegisterAbsence::ExpiresAt),
         }
     }
 }
@@ -78,8 +87,8 @@ impl RegisterPresence {
 #[derive(Debug, Default)]
 pub struct RegisterBatch {
     batch: WriteBatch,
-    /// The registers to add to the change logs.
-    changed: Vec<RegisterKey>,
+    /// The registers whose values change, each with its presence before and after the change.
+    changed: Vec<(RegisterKey, [RegisterPresence; 2])>,
     /// True if a register gets a new value. Any other vote may be part of a delete, which a full disk must take.
     adds_value: bool,
 }
@@ -93,6 +102,8 @@ impl Store {
             engine: self.engine.clone(),
             change_logs: inner.change_logs.clone(),
             damage: inner.vote_losses.clone(),
+            sizes: inner.sizes.clone(),
+            presence_of: inner.register_presence,
         }
     }
 }
@@ -108,13 +119,13 @@ impl RegisterBatch {
         format::set(&mut self.batch, ColumnFamily::RegisterTombstones, key.0.clone(), absence.as_ref());
     }
 
-    /// Records that a register's value has changed, for listings and watches.
+    /// Records that a register's value has changed, for listings, watches and sizes.
     pub fn record_change(&mut self, key: &RegisterKey, before: RegisterPresence, after: RegisterPresence) {
-        if before != after {
+        if before.absence(0) != after.absence(0) {
             index::set_register(&mut self.batch, key, after);
         }
         self.adds_value |= after != RegisterPresence::Absent;
-        self.changed.push(key.clone());
+        self.changed.push((key.clone(), [before, after]));
     }
 
     /// Writes a replica group's garbage collection watermark, or removes it.
@@ -165,7 +176,13 @@ impl RegisterStore {
             admit_delete(&*self.engine)?;
         }
         let _changing = self.damage.lock_records();
-        Ok(self.change_logs.commit(batch.synced(), changed.iter().map(|key| (key.bucket(), key.key()))))
+        changed.iter().for_each(|(key, change)| self.record_size(key, *change));
+        Ok(self.change_logs.commit(batch.synced(), changed.iter().map(|(key, _)| (key.bucket(), key.key()))))
+    }
+
+    fn record_size(&self, key: &RegisterKey, change: [RegisterPresence; 2]) {
+        let [before, after] = change.map(|presence| DataSize::of_register(key, presence));
+        self.sizes.record((ColumnFamily::Registers, key.as_ref()), key.bucket(), before, after);
     }
 
     /// Returns a commit that resolves when all earlier commits have.
@@ -270,8 +287,11 @@ impl RegisterStore {
         let mut batch = WriteBatch::default();
         let is_within = |raw_key: &Bytes| until.is_none_or(|until| raw_key <= until);
         for (raw_key, record) in page.into_iter().filter(|(raw_key, _)| is_within(raw_key)) {
-            if !only_corrupt || !format::is_intact(ColumnFamily::Registers, &raw_key, &record) {
+            let body = format::checked_body(ColumnFamily::Registers, &raw_key, &record);
+            if !only_corrupt || body.is_err() {
                 if let Ok(key) = raw_key.clone().try_into() {
+                    let before = body.map_or(RegisterPresence::Absent, self.presence_of);
+                    self.record_size(&key, [before, RegisterPresence::Absent]);
                     index::set_register(&mut batch, &key, RegisterPresence::Absent);
                 }
                 batch.remove(ColumnFamily::RegisterTombstones, raw_key.clone());

@@ -48,6 +48,7 @@ use super::purged_deletes::PurgedDeletes;
 use super::recent_dots::RecentDots;
 use super::scan::entry_hash_of;
 use super::scrub::LeafMaintenance;
+use super::sizes::SizeCounters;
 use super::time_index::TimeIndex;
 use super::tombstone_gc::{PeerClocks, UnconfirmedDeletes};
 use super::vote_losses::VoteLosses;
@@ -60,8 +61,8 @@ use crate::engine::{ColumnFamily, Commit, Engine, ReadError, WriteBatch};
 use crate::format;
 use crate::key::{BucketId, StoreKey};
 use crate::version::{
-    Actor, ClientContext, Dot, DotSet, HlcSource, HlcTimestamp, KeyState, LwwTime, MergeReport, NewVersion,
-    StoredSibling, WrittenAt,
+    Actor, ClientContext, Dot, DotSet, HlcSource, HlcTimestamp, KeyState, LwwTime, MergeReport, NewSiblings,
+    NewVersion, StoredSibling, WrittenAt,
 };
 
 pub(super) static NO_STATE: KeyState = KeyState::context_only(DotSet::EMPTY);
@@ -95,6 +96,7 @@ pub(super) struct StoreState {
     pub(super) leaves: LeafMaintenance,
     pub(super) open_scans: OpenScans,
     pub(super) time_index: TimeIndex,
+    pub(super) sizes: Arc<SizeCounters>,
     pub(super) peer_clocks: PeerClocks,
     pub(super) purged_deletes: PurgedDeletes,
     pub(super) unconfirmed_deletes: UnconfirmedDeletes,
@@ -148,7 +150,7 @@ impl StoreState {
         &mut self,
         key: &StoreKey,
         seen: Option<&ClientContext>,
-        version: NewVersion,
+        NewSiblings { first: version, others }: NewSiblings,
         written: WrittenAt,
         expired_by_ms: u64,
         check: impl FnOnce(&KeyState, &DotSet) -> Result<(), E>,
@@ -182,7 +184,12 @@ impl StoreState {
         let dot = self.next_dot(key);
         state.replace(&replaced, dot, version, written);
         state.supersede_absent(&purged);
-        let context = state.write_context(&replaced, Some(dot), idempotency_key);
+        let mut context = state.write_context(&replaced, Some(dot), idempotency_key);
+        for (seq, version) in (dot.seq + 1..).zip(others) {
+            let dot = Dot::new(dot.actor, seq);
+            state.replace(&ClientContext::default(), dot, version, written);
+            context.dots.insert(dot);
+        }
         Ok(Ok(self.store_coordinated(key, &old, dot, context, state)))
     }
 

@@ -17,6 +17,7 @@ mod ownership;
 mod pages;
 mod retries;
 mod sessions;
+mod sizes;
 #[cfg(feature = "long")]
 mod sstable_corruption;
 mod time_index;

@@ -1,11 +1,13 @@
 //! Writes in typed buckets, where the coordinator works out which siblings a write supersedes.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use chinwag_safety::without_rule;
 
 use super::{Store, StorePutResult, WriteError};
 use crate::key::StoreKey;
-use crate::version::{KeyState, StoredSibling, TypedKey};
+use crate::version::{Dependencies, KeyState, StoredSibling, TypedKey};
 
 impl Store {
     /// Coordinates a write in a typed bucket at `now_ms`, in milliseconds since 1970. `setback_ms` is
@@ -41,6 +43,22 @@ impl Store {
         self.admit_write(state.is_deleted())?;
         inner.lineage.record_write(group, key, &state);
         Ok(Ok(inner.store_coordinated(key, &old, first, dots, state)))
+    }
+
+    /// Writes a typed key without changing its value. The write folds the key's subtotals, and drops the versions that have
+    /// lost a conflict. `now_ms` is the time in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub fn compact_typed(&self, key: &StoreKey, now_ms: u64) -> Result<(), WriteError> {
+        if self.get(key)?.is_some() {
+            let Ok(_) = self.put_typed(key, now_ms, 0, |_, state| {
+                Ok::<_, Infallible>(
+                    state.dependencies().as_ref().map_or_else(Bytes::new, Dependencies::encode),
+                )
+            })?;
+        }
+        Ok(())
     }
 
     /// Merges the result of a quorum read, so that a following [`put_typed`](Self::put_typed) observes it.

@@ -1,5 +1,5 @@
 //! The write of a key's record, with everything that is derived from the record: the key cache, the Merkle tree, the
-//! indexes and the change log.
+//! indexes, the sizes and the change log.
 //!
 //! A write is first *staged*: the structures in memory change, and the records are added to a batch. One batch can hold
 //! the writes of many distinct keys. The store's lock is held until that batch is committed, and no record of these
@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 
 use super::replica::{LoadedState, NO_STATE, StoreState};
 use super::scan::entry_hash_of;
+use super::sizes::DataSize;
 use crate::engine::{ColumnFamily, Commit, WriteBatch};
 use crate::format;
 use crate::key::StoreKey;
@@ -108,6 +109,8 @@ impl StoreState {
             self.time_index.forget_corrupt(batch, group, key);
         }
         self.time_index.update(batch, group, key, before, after);
+        let [old_size, new_size] = [before, after].map(|state| DataSize::of_state(key, state));
+        self.sizes.record((ColumnFamily::Keys, &raw_key), key.bucket, old_size, new_size);
         if self.update_index(batch, key, before, after) && !old.is_moved {
             writes.changed_keys.push(key);
         }

@@ -90,6 +90,29 @@ impl From<Content> for NewVersion {
     }
 }
 
+/// The versions that one write adds to a key. They get consecutive dots, and are siblings of each other.
+#[derive(Debug, Clone)]
+pub struct NewSiblings {
+    /// The version whose dot and idempotency key identify the write.
+    pub first: NewVersion,
+    /// The other versions, which must be values.
+    pub others: Vec<NewVersion>,
+}
+
+impl From<NewVersion> for NewSiblings {
+    fn from(first: NewVersion) -> Self {
+        Self { first, others: Vec::new() }
+    }
+}
+
+impl NewSiblings {
+    /// The total size of the values, in bytes.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        self.others.iter().chain([&self.first]).map(|version| version.content.value_bytes()).sum()
+    }
+}
+
 /// One of a key's concurrent versions.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoredSibling {

@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use chinwag_client::backup::{BackupFileError, BackupManifest, RestoreId, TransferError};
 
 use crate::cli::failure::{CliError, Diagnostic, Exit};
+use crate::cli::output::text::counted;
 use crate::cli::request;
 
 const RESTORE_ELSEWHERE: &str =
     "restore into a new cluster, or restore one bucket under a new name with --bucket and --into";
+const REPEAT_LIVE_RESTORE: &str = "repeat the command, which changes no key that is already restored";
 
 /// A backup, restore or copy failed.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +22,12 @@ pub(crate) enum TransferFailure {
     /// A restore failed, and may have written some keys.
     #[error("the restore did not finish: {0}")]
     Restore(TransferError, RestoreId),
+    /// The comparison before a restore into a bucket that is in use failed. Nothing was changed.
+    #[error(transparent)]
+    Comparison(TransferError),
+    /// A restore into a bucket that is in use failed, and may have written some keys.
+    #[error("the restore did not finish: {0}")]
+    LiveRestore(TransferError),
     /// A copy failed.
     #[error(transparent)]
     Copy(TransferError),
@@ -29,8 +37,8 @@ impl Diagnostic for TransferFailure {
     fn exit(&self) -> Exit {
         match self {
             Self::Restore(TransferError::File(_), _) => Exit::Violation,
-            Self::Restore(..) | Self::Copy(TransferError::Request(_)) => Exit::Unknown,
-            Self::Unchanged(_) | Self::Copy(_) => Exit::Failed,
+            Self::Restore(..) | Self::LiveRestore(_) | Self::Copy(TransferError::Request(_)) => Exit::Unknown,
+            Self::Unchanged(_) | Self::Comparison(_) | Self::Copy(_) => Exit::Failed,
         }
     }
 
@@ -41,13 +49,14 @@ impl Diagnostic for TransferFailure {
             None => step.to_owned(),
         };
         Some(match self {
-            Self::Unchanged(Request(error)) => request::hint(error)?,
+            Self::Unchanged(Request(error)) | Self::Comparison(Request(error)) => request::hint(error)?,
             Self::Unchanged(WrongKind { name, required, .. }) if name == "default" => format!(
                 "create the cluster with kind = \"{required}\" in [buckets.default], or restore each bucket with \
                  --bucket and --into"
             ),
             Self::Unchanged(NotEmpty(_)) => format!(
-                "{RESTORE_ELSEWHERE}. To continue an interrupted restore, pass --resume with the id that the \
+                "to restore keys into a bucket that is in use, pass --bucket with --absent-only or --replace. Otherwise \
+                 {RESTORE_ELSEWHERE}. To continue an interrupted restore, pass --resume with the id that the \
                  restore printed"
             ),
             Self::Unchanged(WrongKind { .. }) => RESTORE_ELSEWHERE.to_owned(),
@@ -57,13 +66,18 @@ impl Diagnostic for TransferFailure {
             Self::Restore(_, id) => {
                 format!("repeat the command with an intact copy of the backup and --resume {id}")
             }
+            Self::Comparison(WrongKind { required, .. }) => {
+                format!("name a bucket of kind {required} with --into")
+            }
+            Self::LiveRestore(Request(error)) => after_remedy(error, REPEAT_LIVE_RESTORE),
+            Self::LiveRestore(_) => REPEAT_LIVE_RESTORE.to_owned(),
             Self::Copy(Request(error)) => {
                 after_remedy(error, "delete the target bucket, and copy into a new bucket")
             }
             Self::Copy(NotEmpty(_) | WrongKind { .. }) => {
                 "create a new bucket of the same kind with `chinwag bucket create`".to_owned()
             }
-            Self::Unchanged(error) | Self::Copy(error) => error.hint()?,
+            Self::Unchanged(error) | Self::Comparison(error) | Self::Copy(error) => error.hint()?,
         })
     }
 }
@@ -94,6 +108,8 @@ pub(super) enum BackupIoError {
     Directory(PathBuf),
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
+    #[error("cannot copy the backup from the pipe to a temporary file: {0}")]
+    Temporary(#[source] io::Error),
 }
 
 impl Diagnostic for BackupIoError {
@@ -102,9 +118,29 @@ impl Diagnostic for BackupIoError {
             Self::Directory(_) => "check a saved data directory with `chinwag store check`",
             Self::Terminal => "name a file, or use a pipe",
             Self::Exists(_) => "choose another path, or move the existing file away",
+            Self::Temporary(_) => "name a file, or set TMPDIR to a directory with enough space",
             _ => return None,
         };
         Some(hint.to_owned())
+    }
+}
+
+/// A restore into a bucket that is in use has restored all keys but some.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot restore {}, such as {key}: {reason}", counted(count, "key"))]
+pub(super) struct UnrestoredKeysError {
+    pub(super) count: u64,
+    pub(super) key: String,
+    pub(super) reason: String,
+}
+
+impl Diagnostic for UnrestoredKeysError {
+    fn exit(&self) -> Exit {
+        Exit::Violation
+    }
+
+    fn hint(&self) -> Option<String> {
+        Some("--dry-run lists the keys; raise a limit with `chinwag bucket set` if necessary, and repeat the command".to_owned())
     }
 }
 

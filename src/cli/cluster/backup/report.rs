@@ -82,7 +82,7 @@ pub(super) fn describe(manifest: &BackupManifest, path: &Path, format: &OutputAr
     }
 }
 
-fn started_at(header: &BackupHeader) -> String {
+pub(super) fn started_at(header: &BackupHeader) -> String {
     let since_epoch = Duration::from_millis(header.catalog.time_ms).min(TIME_MAX);
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string()
 }

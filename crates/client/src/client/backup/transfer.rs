@@ -12,17 +12,16 @@ use chinwag_protocol::bulk::{
 use chinwag_protocol::wire::{Consistency, ErrorResponse, Request, Response};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
-use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::TransferError;
+use crate::client::failover::repeat_while_transient;
 use crate::client::{Client, RequestError, Transport, unexpected_response};
 use crate::connections::NodeConnection;
 use crate::route::RouteTo;
 
 /// The time within which a request must reach a node. The response has no deadline.
 const BULK_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// An import sends this many pages at once.
 const CONCURRENT_PAGES_MAX: usize = 8;
 /// An import sends fewer pages at once if they have this many bytes.
@@ -71,23 +70,19 @@ impl Client {
     }
 
     /// Sends a request, and repeats it until `retry_for` has passed since its first transient failure.
-    async fn send_bulk(&self, request: BulkRequest, retry_for: Duration) -> Result<Response, RequestError> {
-        let mut first_failure = None;
-        loop {
-            let replicas = self.bulk_coordinators(&request);
-            match self
-                .send_with_failover(replicas, Request::Bulk(Box::new(request.clone())), BULK_TIMEOUT)
-                .await
-            {
-                Err(error)
-                    if error.is_retryable()
-                        && first_failure.get_or_insert_with(Instant::now).elapsed() < retry_for =>
-                {
-                    sleep(RETRY_PAUSE).await;
-                }
-                result => return result,
-            }
-        }
+    pub(super) async fn send_bulk(
+        &self,
+        request: BulkRequest,
+        retry_for: Duration,
+    ) -> Result<Response, RequestError> {
+        let send = || {
+            self.send_with_failover(
+                self.bulk_coordinators(&request),
+                Request::Bulk(Box::new(request.clone())),
+                BULK_TIMEOUT,
+            )
+        };
+        repeat_while_transient(retry_for, send).await
     }
 
     /// Returns the replicas that should coordinate `request` in place of the contact node. A replica exports

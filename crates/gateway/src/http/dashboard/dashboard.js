@@ -5,6 +5,7 @@ import { $, getJson, isSignedOut } from "./common.js";
 import { assess, showCluster, showVerdict } from "./health.js";
 import { showBuckets } from "./keys.js";
 import { showLinks } from "./links.js";
+import { showSizes } from "./sizes.js";
 
 const REFRESH_MS = 2000;
 
@@ -12,6 +13,7 @@ async function refresh() {
   const { token } = sessionStorage;
   try {
     const time = Date.now();
+    const sizes = getJson("v1/sizes").catch((error) => error);
     const names = ["status", "ring", "members", "buckets", "activity", "links"];
     const [status, ring, { members }, { buckets }, { nodes }, links] =
       await Promise.all(names.map((name) => getJson(`v1/${name}`)));
@@ -20,6 +22,7 @@ async function refresh() {
     showBuckets(buckets);
     showVerdict(...assess(status, ring, recordActivity({ time, nodes }, status)));
     document.body.classList.remove("outdated");
+    showSizes(await sizes);
   } catch (error) {
     if (token !== sessionStorage.token) return;
     if (isSignedOut()) showVerdict("", "Not signed in", []);

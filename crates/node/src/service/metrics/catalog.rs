@@ -155,6 +155,14 @@ chinwag_protocol::describe_metrics! {
     STORAGE_ACTOR_CHANGES = Counter("chinwag_storage_actor_changes_total", []),
         "Times that this node had lost some of its own writes and therefore switched to a new actor id (the \
          id under which it creates versions).";
+    BUCKET_KEYS = Gauge("chinwag_storage_bucket_keys", ["bucket"]),
+        "Keys of the bucket that have a value on this node. The sum over all nodes counts each key once for each replica.";
+    BUCKET_BYTES = Gauge("chinwag_storage_bucket_bytes", ["bucket"]),
+        "Length of the bucket's keys and values on this node, without metadata or compression.";
+    STORAGE_RECOUNTING = Gauge("chinwag_storage_recounting", []),
+        "1 while this node recounts its buckets after a crash, a disk fault or an upgrade. Their sizes may be wrong until then.";
+    STORAGE_FREE_BYTES = Gauge("chinwag_storage_free_bytes", []),
+        "Free space of the disk that holds the data directory. Absent if the node stores its data in memory.";
     STORAGE_CACHE_LOOKUPS = Counter("chinwag_storage_cache_lookups_total", ["cache", "result"]),
         "Lookups in the `key` cache and the `block` cache, by result: `hit` or `miss`. A miss in the key cache \
          searches the memtable and the SSTables. A miss in the block cache reads from a file.";

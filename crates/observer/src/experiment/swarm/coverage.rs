@@ -80,6 +80,9 @@ impl SwarmFeature {
                 Ok(Self::Siblings)
             }
             Request::Put(PutRequest { mutation: Mutation::Put { .. }, .. }) => Ok(Self::Ttls),
+            Request::Put(PutRequest { mutation: Mutation::PutSiblings { .. }, .. })
+            | Request::Announce(_) => Ok(Self::LiveRestores),
+            Request::BeginErasure | Request::Erase(_) => Ok(Self::Erasure),
             Request::Put(PutRequest { mutation: Mutation::Apply(operations), .. }) => {
                 operations.first().map_or(Err("a request without operations is invalid"), Self::of_operation)
             }
@@ -101,6 +104,7 @@ impl SwarmFeature {
             | Request::QuickStatus
             | Request::Links
             | Request::HotKeys { .. }
+            | Request::Sizes
             | Request::Upgrade
             | Request::Buckets
             | Request::SetBucket(_)

@@ -6,6 +6,7 @@ pub(super) mod devices;
 mod lists;
 mod mirrors;
 mod operator;
+mod restores;
 mod values;
 
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub(super) const fn case_count(feature: SwarmFeature) -> usize {
         SwarmFeature::TtlChanges => 48,
         // These cases read all partitions, and take most of a run's CPU time.
         SwarmFeature::Backups | SwarmFeature::Administration => 4,
+        SwarmFeature::LiveRestores => 2,
+        SwarmFeature::Erasure => 1,
         // Each case has several clients.
         SwarmFeature::RegisterLists => 3,
         _ => 8,
@@ -62,5 +65,7 @@ pub(super) async fn run(feature: SwarmFeature, case: &mut Case<'_>) -> CaseResul
         SwarmFeature::Revocation => operator::revoke(case).await,
         SwarmFeature::Backups => operator::back_up_and_restore(case).await,
         SwarmFeature::Administration => operator::administer(case).await,
+        SwarmFeature::LiveRestores => restores::undo_mistake(case).await,
+        SwarmFeature::Erasure => operator::erase(case).await,
     }
 }

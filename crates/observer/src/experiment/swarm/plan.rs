@@ -67,6 +67,22 @@ pub enum SwarmFeature {
     Administration,
     /// Concurrent lists of operations on one register. A seed has this feature if it has [`Registers`](Self::Registers).
     RegisterLists,
+    /// Restores into buckets that are in use, and deletes of a prefix. A seed has this feature if it has [`Backups`](Self::Backups).
+    LiveRestores,
+    /// The erasure of old values from all files. A seed has this feature if it has [`Administration`](Self::Administration).
+    Erasure,
+}
+
+impl SwarmFeature {
+    /// Returns the feature that enables this one. Such a feature draws no random number, so adding it changes no seed's other choices.
+    const fn enabled_by(self) -> Option<Self> {
+        match self {
+            Self::RegisterLists => Some(Self::Registers),
+            Self::LiveRestores => Some(Self::Backups),
+            Self::Erasure => Some(Self::Administration),
+            _ => None,
+        }
+    }
 }
 
 /// A fault that the swarm test injects.
@@ -183,12 +199,12 @@ pub(super) struct SwarmPlan {
 
 impl SwarmPlan {
     pub(super) fn draw(rng: &mut StdRng) -> Self {
-        let drawn = SwarmFeature::VARIANTS
-            .iter()
-            .copied()
-            .filter(|&it| it != SwarmFeature::RegisterLists && rng.random());
-        let mut features = Vec::from_iter(drawn);
-        features.extend(features.contains(&SwarmFeature::Registers).then_some(SwarmFeature::RegisterLists));
+        let mut features = Vec::new();
+        for &feature in SwarmFeature::VARIANTS {
+            if feature.enabled_by().map_or_else(|| rng.random(), |other| features.contains(&other)) {
+                features.push(feature);
+            }
+        }
         let faults: Vec<_> = SwarmFault::VARIANTS
             .iter()
             .copied()

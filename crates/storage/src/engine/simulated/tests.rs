@@ -163,7 +163,7 @@ fn store_with_all_families(directory: &TempDir) -> SimulatedDisk {
         votes.record_change(
             &register(index),
             crate::RegisterPresence::Absent,
-            crate::RegisterPresence::Present(None),
+            crate::RegisterPresence::Present { expires_at_ms: None, value_bytes: 0 },
         );
     }
     drop(store.registers().commit(votes).unwrap());

@@ -162,6 +162,22 @@ impl SsTables {
         Ok(Some(estimate))
     }
 
+    /// Reads the file `id`, and returns its size in bytes if it has a client's value that a newer entry has replaced.
+    pub(in crate::engine) fn size_if_any_dead_value(&self, id: u64) -> lsm_tree::Result<Option<u64>> {
+        let _shared = self.maintenance.read();
+        let runs = self.runs();
+        let Some(file) = FileInTree::find(&runs, id) else { return Ok(None) };
+        for entry in file.table.entries(Bytes::new()) {
+            let entry = entry?;
+            let is_value = entry.record_bytes().is_some()
+                && split_key(&entry.key).is_some_and(|(family, _)| family.has_values());
+            if is_value && lookup(file.newer, &entry.key)?.is_some() {
+                return Ok(Some(file.table.file.path.metadata()?.len()));
+            }
+        }
+        Ok(None)
+    }
+
     /// Replaces the file `id` with a copy that has no garbage. The copy has the same id and the same place in the tree,
     /// so the manifest does not change. Must not run at the same time as a compaction.
     pub(in crate::engine) fn drop_garbage(&self, id: u64) -> lsm_tree::Result<()> {

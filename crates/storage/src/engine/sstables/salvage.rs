@@ -243,7 +243,7 @@ impl SalvagedFile {
         Ok(Some(Self { summary, losses }))
     }
 
-    fn path(root: &Path) -> PathBuf {
+    pub(super) fn path(root: &Path) -> PathBuf {
         root.join("salvaged.new")
     }
 }

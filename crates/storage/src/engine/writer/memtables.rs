@@ -87,4 +87,10 @@ impl Memtables {
         state.flush_requested |= state.flushing.is_none();
         self.0.progress.wake_writer_thread();
     }
+
+    /// Requests a flush of the active memtable, which follows any flush that is running.
+    pub(in crate::engine) fn request_further_flush(&self) {
+        self.0.state.lock().flush_requested = true;
+        self.0.progress.wake_writer_thread();
+    }
 }

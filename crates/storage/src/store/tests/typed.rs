@@ -158,7 +158,7 @@ impl Replicas {
     fn fold(&self, replica: usize) {
         let peer_clocks = [1, 2].map(|offset| self.stores[(replica + offset) % 3].clock(group(0)));
         for key in self.stores[replica].confirm_lineage(group(0), &peer_clocks) {
-            self.stores[replica].fold_subtotals(&key, self.now_ms).unwrap();
+            self.stores[replica].compact_typed(&key, self.now_ms).unwrap();
         }
     }
 

@@ -243,6 +243,15 @@ impl TypedKey {
         );
     }
 
+    /// True if `state` stores a value that has lost against a concurrent write by `now_ms`, and that the key's next write drops.
+    #[must_use]
+    pub fn has_losers(state: &KeyState, now_ms: u64) -> bool {
+        let mut key = Self::at(state, now_ms);
+        key.drop_losers();
+        let kept: usize = key.entries.values().chain(key.expired.values()).map(SmallVec::len).sum();
+        kept < state.timed_versions().len()
+    }
+
     /// The approximate size in bytes of the expired entries that the key still stores.
     #[must_use]
     pub fn expired_bytes(&self) -> usize {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::{ChangeCursor, Client, Consistency, KeySelector, RequestError};
+use chinwag_client::{ChangeCursor, Client, Consistency, ErrorCode, KeySelector, RequestError};
 use rand::RngExt as _;
 use tokio::time::sleep;
 
@@ -28,7 +28,7 @@ const EXPIRY_DELAY: Duration = Duration::from_secs(4);
 type Contents = BTreeMap<Bytes, Vec<Bytes>>;
 
 #[derive(Debug, Default)]
-struct Mirror {
+pub(super) struct Mirror {
     bucket: &'static str,
     prefix: Bytes,
     level: Consistency,
@@ -39,7 +39,27 @@ struct Mirror {
 }
 
 impl Mirror {
-    async fn catch_up(&mut self, client: Client) -> CaseResult {
+    pub(super) fn new(bucket: &'static str, prefix: Bytes, level: Consistency) -> Self {
+        Self { bucket, prefix, level, ..Self::default() }
+    }
+
+    /// Checks that the device has exactly the current values, once the cluster has recovered and its replicas agree.
+    pub(super) async fn check_finally(mut self, case: &mut Case<'_>) -> CaseResult {
+        let (bucket, prefix) = (self.bucket, self.prefix.clone());
+        // The first repair collects the versions on each node, and the second distributes them.
+        for node in case.plan.lasting_members().repeat(2) {
+            case.send_to(node, "repair", async |client| client.admin().repair().await).await.ok();
+        }
+        sleep(EXPIRY_DELAY).await;
+        case.finally(&format!("catch up at {}", self.level), async |client| self.catch_up(client).await)
+            .await?;
+        let current = case
+            .finally("final reads", async |client| read_all(client.bucket(bucket), &prefix).await)
+            .await?;
+        check(self.contents == current, &format!("the device has {:?} instead of {current:?}", self.contents))
+    }
+
+    pub(super) async fn catch_up(&mut self, client: Client) -> CaseResult {
         let client = client.bucket(self.bucket).consistency(self.level);
         let mut watch = client.watch(KeySelector::Prefix(self.prefix.clone())).after(self.cursor.clone());
         for _ in 0..BATCHES_MAX {
@@ -69,7 +89,7 @@ impl Mirror {
 pub(super) async fn mirror_prefix(case: &mut Case<'_>) -> CaseResult {
     let (bucket, level) = (case.pick(&MERGING_KINDS).name(), case.pick(&LEVELS));
     let prefix = Bytes::from(format!("{}/", case.name));
-    let mut mirror = Mirror { bucket, prefix: prefix.clone(), level, ..Mirror::default() };
+    let mut mirror = Mirror::new(bucket, prefix.clone(), level);
     let description = format!("catch up at {level}");
     let is_exact = !case.plan.can_lose_a_replica();
     let online_share = case.pick(&[0.0, 0.5, 1.0]);
@@ -100,15 +120,7 @@ pub(super) async fn mirror_prefix(case: &mut Case<'_>) -> CaseResult {
 
     case.finally("final listing", async |client| client.bucket(bucket).list(prefix.clone()).await).await?;
     sleep(SHORT_TTL).await;
-    // The first repair collects the versions on each node, and the second distributes them.
-    for node in case.plan.lasting_members().repeat(2) {
-        case.send_to(node, "repair", async |client| client.admin().repair().await).await.ok();
-    }
-    sleep(EXPIRY_DELAY).await;
-    case.finally(&description, async |client| mirror.catch_up(client).await).await?;
-    let current =
-        case.finally("final reads", async |client| read_all(client.bucket(bucket), &prefix).await).await?;
-    check(mirror.contents == current, &format!("the device has {:?} instead of {current:?}", mirror.contents))
+    mirror.check_finally(case).await
 }
 
 /// Overwrites or deletes one of two keys, or gives it a value that expires.
@@ -130,8 +142,17 @@ async fn change_a_key(case: &mut Case<'_>, bucket: &str, round: usize) {
 async fn read_all(client: Client, prefix: &Bytes) -> Result<Contents, RequestError> {
     let mut contents = Contents::new();
     for key in client.list(prefix.clone()).await?.keys {
-        let siblings = client.get(key.clone()).await?.siblings;
-        contents.insert(key, siblings.into_iter().map(|sibling| sibling.value).collect());
+        contents.insert(key.clone(), values_of(&client, key).await?);
     }
     Ok(contents)
+}
+
+/// Reads the siblings of `key`, or its value if it is a register.
+pub(super) async fn values_of(client: &Client, key: Bytes) -> Result<Vec<Bytes>, RequestError> {
+    match client.get(key.clone()).await {
+        Err(error) if error.code() == ErrorCode::WrongKind => {
+            Ok(Vec::from_iter(client.read(key).await?.map(|found| found.value)))
+        }
+        found => Ok(found?.siblings.into_iter().map(|sibling| sibling.value).collect()),
+    }
 }

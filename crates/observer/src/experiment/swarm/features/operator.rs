@@ -135,6 +135,7 @@ pub(super) async fn administer(case: &mut Case<'_>) -> CaseResult {
             client.admin().upgrade().await.err(),
             client.admin().status().await.err(),
             client.admin().links().await.err(),
+            client.admin().sizes().await.err(),
             client.members().await.err(),
             client.ring().await.err(),
             client.locate("key").await.err(),
@@ -151,6 +152,57 @@ pub(super) async fn administer(case: &mut Case<'_>) -> CaseResult {
     let result = case.send("administer", requests).await;
     check(!result.as_ref().is_err_and(is_malformed), "a response was malformed")?;
     case.finally("administer", requests).await
+}
+
+/// After an erasure has succeeded, no member stores a replaced value, as a record or as a hint. The other cases check that the erasure
+/// loses nothing.
+pub(super) async fn erase(case: &mut Case<'_>) -> CaseResult {
+    let (bucket, key) = (case.pick(&MERGING_KINDS).name(), case.name.clone());
+    let secret = format!("secret of {key}");
+    let put = async |client: Client| client.bucket(bucket).put(key.clone(), secret.clone()).await;
+    let written = case.send("put the secret", put).await;
+    case.pause(PAUSE).await;
+    let overwrite = async |client: Client| {
+        let put = client.put(key.clone(), "public");
+        match &written {
+            Ok(written) if !written.context.is_empty() => put.context(written.context.clone()).await,
+            _ => put.await,
+        }
+    };
+    let is_replaced =
+        case.write(bucket, "replace the secret", overwrite).await >= WriteEffect::Durable && written.is_ok();
+    case.pause(PAUSE).await;
+    let erase = async |client: Client| {
+        client.admin().upgrade().await?;
+        client.admin().erase(|_| ()).await
+    };
+    if case.send("erase", erase).await.is_err() {
+        case.finally("erase", erase).await?;
+    }
+    // A disk can go back to a time before the erasure.
+    if !is_replaced || case.plan.can_lose_a_replica() {
+        return Ok(());
+    }
+    for node in case.plan.lasting_members() {
+        let has_secret = async |client: Client| {
+            let mut after = None;
+            loop {
+                let page = client.admin().dump(after).await?;
+                let mut values =
+                    page.entries.iter().flat_map(|entry| &entry.versions).flat_map(|(_, value)| value);
+                let is_found = values.any(|value| value.ends_with(secret.as_bytes()));
+                if is_found || page.next.is_none() {
+                    return Ok::<_, RequestError>(is_found);
+                }
+                after = page.next;
+            }
+        };
+        check(
+            !matches!(case.send_to(node, "dump", has_secret).await, Ok(true)),
+            &format!("{node} still stores the secret"),
+        )?;
+    }
+    Ok(())
 }
 
 const fn is_malformed(error: &RequestError) -> bool {

@@ -1,0 +1,76 @@
+//! Tests of the reported sizes of buckets, against the lengths of the keys and values that were written.
+
+use chinwag_client::Client;
+use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_node::membership::Partitions;
+
+use crate::support::{RestartableCluster, poll_until};
+
+const KINDS: [BucketKind; 4] =
+    [BucketKind::Lww, BucketKind::Register, BucketKind::Siblings, BucketKind::Typed];
+
+/// Writes 40 keys of 6 bytes with values of 20 bytes, deletes 10 of them, and replaces 10 with values of 5 bytes.
+async fn fill(client: &Client, kind: BucketKind) {
+    let assign = async |number: usize, length| {
+        let (key, value) = (format!("key/{number:02}"), vec![b'x'; length]);
+        if kind.has_registers() {
+            client.write(key, value).await.unwrap();
+        } else {
+            client.put(key.clone(), value).context(client.get(key).await.unwrap().context).await.unwrap();
+        }
+    };
+    for (number, length) in (0..40).map(|number| (number, 20)).chain((10..20).map(|number| (number, 5))) {
+        assign(number, length).await;
+    }
+    assert_eq!(client.delete_prefix("key/0", |_| ()).await.unwrap().deleted, 10);
+}
+
+async fn wait_until_exact(client: &Client) {
+    let expected = [(0, 0), (30, 630), (30, 630), (30, 630), (30, 630)];
+    poll_until("the sizes are exact", async || {
+        let sizes = client.admin().sizes().await.unwrap();
+        let is_final = sizes.missing_nodes.is_empty() && !sizes.nodes.iter().any(|node| node.is_recounting);
+        is_final && sizes.buckets.iter().map(|bucket| (bucket.keys, bucket.bytes)).eq(expected)
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn sizes_follow_writes_restarts_crashes_and_moves() {
+    let mut cluster = RestartableCluster::start(&["a", "b", "c"], |config| {
+        config.parameters.partitions = Partitions::new(4).unwrap()
+    })
+    .await;
+    let client = cluster.client("a");
+    for kind in KINDS {
+        let n = (kind == BucketKind::Lww).then_some(2);
+        client
+            .admin()
+            .create_bucket(BucketSettings {
+                name: kind.name().into(),
+                kind: Some(kind),
+                n,
+                ..Default::default()
+            })
+            .await
+            .unwrap();
+        cluster.wait_until_stable().await;
+        fill(&client.bucket(kind.name()), kind).await;
+    }
+    wait_until_exact(&client).await;
+
+    let before = ["b", "c"].map(|name| cluster.nodes.node(name).unwrap().store().sizes());
+    cluster.nodes.kill("b").await.unwrap();
+    let without_b = client.admin().sizes().await.unwrap();
+    assert_eq!((&without_b.missing_nodes[..], without_b.buckets[3].keys), (&["b".to_owned()][..], 30));
+    cluster.nodes.stop("c").await.unwrap();
+    cluster.restart(&["c"]).await;
+    assert_eq!(cluster.nodes.node("c").unwrap().store().sizes(), before[1]);
+    cluster.restart(&["b"]).await;
+    wait_until_exact(&client).await;
+    assert_eq!(cluster.nodes.node("b").unwrap().store().sizes(), before[0]);
+
+    cluster.add(&["d"], |_| ()).await;
+    cluster.wait_until_stable().await;
+    wait_until_exact(&client).await;
+}
