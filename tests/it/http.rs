@@ -139,7 +139,13 @@ async fn the_command_line_and_the_http_api_return_the_same_documents() {
         (["cluster", "members"], "members"),
     ] {
         let served: Value = fetch(&format!("{}/v1/{path}", cluster.url("a"))).await.parse().unwrap();
-        assert_eq!(cluster.run("a", &[command, argument, "--json"]).await.json(), served, "{path}");
+        let mut printed = cluster.run("a", &[command, argument, "--json"]).await.json();
+        // The sizes have a route of their own, and the free disk space changes between two requests.
+        if let Some(sizes) = printed.as_object_mut().and_then(|fields| fields.remove("sizes")) {
+            let served: Value = fetch(&format!("{}/v1/sizes", cluster.url("a"))).await.parse().unwrap();
+            assert_eq!(sizes["buckets"], served["buckets"]);
+        }
+        assert_eq!(printed, served, "{path}");
     }
 }
 

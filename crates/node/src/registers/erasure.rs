@@ -1,4 +1,4 @@
-//! The part of an [erasure](crate::repair::erasure) that concerns registers. A change needs only a majority, and no background work
+//! The part of an [erasure](chinwag_protocol::erasure) that concerns registers. A change needs only a majority, and no background work
 //! updates the other acceptors, so one of them can keep a replaced value for ever.
 
 use chinwag_consensus::register::{RegisterOperation, RegisterOutcome, RegisterRecord, accepted_value};

@@ -1,5 +1,5 @@
 //! One member's share of an erasure, which removes from all files the values that were deleted or replaced, or had expired, before
-//! the erasure began. [`ErasureStep`] describes the steps.
+//! the erasure began. [`ErasureStep`](chinwag_protocol::erasure::ErasureStep) describes the steps.
 //!
 //! A repair makes every replica see every acknowledged change, because the coordinator of a put is a replica and is part of the
 //! put's quorum. From then on, the replica clocks reject the replaced versions. Only the requests that began earlier can still carry
@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup};
-use chinwag_protocol::erasure::{ErasureRequest, ErasureResponse, ErasureStep};
 use chinwag_protocol::wire::{ErrorResponse, RepairReport};
 use chinwag_storage::{BucketId, ErasureStatus, HintBacklog, TypedKey, WriteError};
 use tokio::time::sleep;
@@ -21,60 +20,21 @@ use super::removed_values::free_in_bucket;
 use super::{RepairService, deleted_buckets, hints, scrubber};
 use crate::background::KEYS_PER_PAGE;
 use crate::buckets::bucket_id;
-use crate::coordinator::Coordinator;
-use crate::registers::RegisterService;
 
-/// The number of partitions that one request covers.
-const PARTITIONS_PER_PART: u32 = 16;
 /// The pause before an unfinished piece of work is checked or tried again.
-const PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 /// The most attempts at work that waits for other nodes.
 const ATTEMPTS_MAX: usize = 40;
 
-/// The components that take part in an erasure.
+/// The steps of an erasure that concern the store and the other replicas.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Eraser<'a> {
     pub(crate) repair: &'a RepairService,
-    pub(crate) coordinator: &'a Coordinator,
-    pub(crate) registers: &'a RegisterService,
 }
 
 impl Eraser<'_> {
-    /// Takes one part of a step on this node.
-    pub(crate) async fn handle_request(
-        self,
-        request: &ErasureRequest,
-    ) -> Result<ErasureResponse, ErrorResponse> {
-        let &ErasureRequest { started_at_ms, epoch, step, part, .. } = request;
-        self.check_configuration(epoch)?;
-        let count = self.repair.config.parameters.partitions.count();
-        let partitions = part..part.saturating_add(PARTITIONS_PER_PART).min(count);
-        let after_partitions =
-            ((partitions.end < count).then_some(partitions.end), 100 * partitions.end / count);
-        let finished = (None, 100);
-        let (next, percent) = match step {
-            ErasureStep::Check => self.wait_until_past(started_at_ms).await.map(|()| finished),
-            ErasureStep::DeliverHints => self.deliver_hints().await.map(|()| finished),
-            ErasureStep::Repair => self.repair(&partitions).await.map(|()| after_partitions),
-            ErasureStep::RemoveRecords => {
-                self.remove_records(&partitions, started_at_ms).await.map(|()| after_partitions)
-            }
-            ErasureStep::UpdateAcceptors => {
-                let is_included = |partition: u16| partitions.contains(&partition.into());
-                self.registers.update_votes(is_included, started_at_ms).await.map(|()| after_partitions)
-            }
-            ErasureStep::DeliverLateHints => {
-                self.coordinator.wait_for_started_requests(PAUSE).await;
-                self.deliver_hints().await.map(|()| finished)
-            }
-            ErasureStep::RewriteFiles => self.rewrite_files(part == 0).await,
-        }?;
-        self.check_configuration(epoch)?;
-        Ok(ErasureResponse { boot_id: self.repair.replica.boot_id(), next, percent })
-    }
-
     /// Fails unless this node has the configuration of `epoch`, and stores exactly the partitions that it owns.
-    fn check_configuration(self, epoch: u64) -> Result<(), ErrorResponse> {
+    pub(crate) fn check_configuration(self, epoch: u64) -> Result<(), ErrorResponse> {
         let RepairService { peers, topology, .. } = self.repair;
         let view = peers.view();
         let problem = if view.configuration.id().epoch() != epoch {
@@ -91,7 +51,8 @@ impl Eraser<'_> {
         Err(ErrorResponse::unavailable(problem))
     }
 
-    async fn wait_until_past(self, time_ms: u64) -> Result<(), ErrorResponse> {
+    /// Waits until no replica can still consider a value alive that expired by `time_ms`.
+    pub(crate) async fn wait_until_past(self, time_ms: u64) -> Result<(), ErrorResponse> {
         for _ in 0..ATTEMPTS_MAX {
             if time_ms <= horizon_ms(self.repair) {
                 return Ok(());
@@ -102,7 +63,7 @@ impl Eraser<'_> {
     }
 
     /// Delivers hints until each target has had none for a moment. A hint is never dropped.
-    async fn deliver_hints(self) -> Result<(), ErrorResponse> {
+    pub(crate) async fn deliver_hints(self) -> Result<(), ErrorResponse> {
         let store = &self.repair.store;
         let mut waiting = store.backlogs();
         for _ in 0..ATTEMPTS_MAX {
@@ -123,7 +84,8 @@ impl Eraser<'_> {
         Err(ErrorResponse::unavailable(format!("the node cannot deliver its hints for {targets}")))
     }
 
-    async fn repair(self, partitions: &Range<u32>) -> Result<(), ErrorResponse> {
+    /// Compares `partitions` with all of their other replicas, and exchanges the keys that differ.
+    pub(crate) async fn repair(self, partitions: &Range<u32>) -> Result<(), ErrorResponse> {
         scrubber::rebuild_dirty_leaves(self.repair).await.map_err(unavailable)?;
         let view = self.repair.peers.view();
         for (&peer, shared) in view.shared_groups() {
@@ -158,7 +120,12 @@ impl Eraser<'_> {
         Ok(())
     }
 
-    async fn remove_records(self, partitions: &Range<u32>, time_ms: u64) -> Result<(), ErrorResponse> {
+    /// Removes the records of deleted buckets, the hidden values of typed keys, and the values that have expired by `time_ms`.
+    pub(crate) async fn remove_records(
+        self,
+        partitions: &Range<u32>,
+        time_ms: u64,
+    ) -> Result<(), ErrorResponse> {
         let view = self.repair.peers.view();
         if partitions.start == 0 {
             for bucket in view.configuration.deleted_buckets() {
@@ -233,8 +200,11 @@ impl Eraser<'_> {
         Err(ErrorResponse::unavailable("the other replicas do not confirm that some values have expired"))
     }
 
-    /// Returns the next part and the finished percentage.
-    async fn rewrite_files(self, is_first_part: bool) -> Result<(Option<u32>, u32), ErrorResponse> {
+    /// Has the store rewrite its files. Returns the next part and the finished percentage.
+    pub(crate) async fn rewrite_files(
+        self,
+        is_first_part: bool,
+    ) -> Result<(Option<u32>, u32), ErrorResponse> {
         if is_first_part {
             self.repair.store.start_erasure();
         }

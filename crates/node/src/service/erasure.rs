@@ -1,11 +1,15 @@
-//! Begins an [erasure](crate::repair::erasure), and passes each of its requests to the member that the request names.
+//! Begins an [erasure](crate::repair::erasure), passes each of its requests to the member that the request names, and
+//! gives each step to the component that takes it.
 
-use chinwag_protocol::erasure::{ErasureRequest, ErasureResponse, ErasureStart};
+use chinwag_protocol::erasure::{ErasureRequest, ErasureResponse, ErasureStart, ErasureStep};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_topology::Capability;
 
 use super::NodeService;
-use crate::repair::erasure::Eraser;
+use crate::repair::erasure::{Eraser, PAUSE};
+
+/// The number of partitions that one request covers.
+const PARTITIONS_PER_PART: u32 = 16;
 
 impl NodeService {
     pub(super) async fn begin_erasure(&self) -> Result<ErasureStart, ErrorResponse> {
@@ -20,11 +24,10 @@ impl NodeService {
             }
             return Err(error);
         };
-        Ok(ErasureStart {
-            time_ms,
-            epoch: view.configuration.id().epoch(),
-            members: view.configuration.current_members().map(|member| view.name(member)).collect(),
-        })
+        let mut members =
+            Vec::from_iter(view.configuration.current_members().map(|member| view.name(member)));
+        members.sort();
+        Ok(ErasureStart { time_ms, epoch: view.configuration.id().epoch(), members })
     }
 
     pub(super) async fn erase(&self, request: ErasureRequest) -> Result<ErasureResponse, ErrorResponse> {
@@ -42,12 +45,45 @@ impl NodeService {
         }
     }
 
+    /// Takes one part of a step on this node.
     pub(super) async fn erase_locally(
         &self,
         request: &ErasureRequest,
     ) -> Result<ErasureResponse, ErrorResponse> {
-        let eraser =
-            Eraser { repair: &self.repair, coordinator: &self.coordinator, registers: &self.registers };
-        Box::pin(eraser.handle_request(request)).await
+        let eraser = Eraser { repair: &self.repair };
+        eraser.check_configuration(request.epoch)?;
+        let (next, percent) = Box::pin(self.take_step(eraser, request)).await?;
+        eraser.check_configuration(request.epoch)?;
+        Ok(ErasureResponse { boot_id: self.replica.boot_id(), next, percent })
+    }
+
+    /// Returns the next part of the step, if there is one, and the finished percentage.
+    async fn take_step(
+        &self,
+        eraser: Eraser<'_>,
+        &ErasureRequest { started_at_ms, step, part, .. }: &ErasureRequest,
+    ) -> Result<(Option<u32>, u32), ErrorResponse> {
+        let count = self.peers.view().configuration.parameters().partitions.count();
+        let partitions = part..part.saturating_add(PARTITIONS_PER_PART).min(count);
+        let after_partitions =
+            ((partitions.end < count).then_some(partitions.end), 100 * partitions.end / count);
+        let finished = (None, 100);
+        match step {
+            ErasureStep::Check => eraser.wait_until_past(started_at_ms).await.map(|()| finished),
+            ErasureStep::DeliverHints => eraser.deliver_hints().await.map(|()| finished),
+            ErasureStep::Repair => eraser.repair(&partitions).await.map(|()| after_partitions),
+            ErasureStep::RemoveRecords => {
+                eraser.remove_records(&partitions, started_at_ms).await.map(|()| after_partitions)
+            }
+            ErasureStep::UpdateAcceptors => {
+                let is_included = |partition: u16| partitions.contains(&partition.into());
+                self.registers.update_votes(is_included, started_at_ms).await.map(|()| after_partitions)
+            }
+            ErasureStep::DeliverLateHints => {
+                self.coordinator.wait_for_started_requests(PAUSE).await;
+                eraser.deliver_hints().await.map(|()| finished)
+            }
+            ErasureStep::RewriteFiles => eraser.rewrite_files(part == 0).await,
+        }
     }
 }

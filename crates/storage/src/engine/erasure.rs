@@ -185,7 +185,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_file_keeps_a_replaced_value_although_compactions_run_meanwhile() {
         let directory = TempDir::new().unwrap();
-        let engine = &*start(&SimulatedDisk::new(directory.path(), 1));
+        let disk = SimulatedDisk::new(directory.path(), 1);
+        let engine = &*start(&disk);
         let rng = &mut StdRng::seed_from_u64(1);
         fs::create_dir(directory.path().join("log.damaged")).unwrap();
         for _ in 0..4 {

@@ -23,6 +23,8 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 /// Three nodes without any background repair, so that only the erasure makes them agree.
 struct DiskCluster {
     nodes: Vec<TestNode>,
+    /// An engine stops when its disk is dropped.
+    _disks: Vec<SimulatedDisk>,
     directory: TempDir,
     /// Each value that must be erased, and the way in which it became obsolete.
     secrets: Vec<(&'static str, String)>,
@@ -31,19 +33,20 @@ struct DiskCluster {
 impl DiskCluster {
     async fn start() -> Self {
         let (net, directory) = (TestNet::new(), TempDir::new().unwrap());
-        let mut nodes = Vec::new();
+        let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for name in NAMES {
             let mut config = quiet_config(name, 3, &Vec::from_iter(&nodes));
             config.parameters.partitions = Partitions::new(2).unwrap();
             config.repair.read_repair = ReadRepair::Off;
             config.repair.hint_period = Some(Duration::from_hours(10_000));
-            let (engine, workers) =
-                SimulatedDisk::new(&directory.path().join(name), 1).open(&DiskOptions::default()).unwrap();
+            let disk = SimulatedDisk::new(&directory.path().join(name), 1);
+            let (engine, workers) = disk.open(&DiskOptions::default()).unwrap();
+            disks.push(disk);
             tokio::spawn(workers);
             nodes.push(net.start(config, engine).await);
         }
         until_converged(&Vec::from_iter(&nodes)).await;
-        Self { nodes, directory, secrets: Vec::new() }
+        Self { nodes, _disks: disks, directory, secrets: Vec::new() }
     }
 
     async fn create(&self, name: &str, kind: BucketKind) -> Client {

@@ -46,8 +46,10 @@ async fn restore(
 async fn assign(client: &Client, kind: BucketKind, key: &'static str, value: &'static str, expiry: Expiry) {
     if kind.has_registers() {
         client.write(key, value).expiry(expiry).await.unwrap();
-    } else {
+    } else if kind.has_siblings() {
         client.put(key, value).context(client.get(key).await.unwrap().context).expiry(expiry).await.unwrap();
+    } else {
+        client.put(key, value).expiry(expiry).await.unwrap();
     }
 }
 
@@ -188,7 +190,7 @@ async fn lease_is_not_restored_and_a_bucket_of_another_kind_is_rejected() {
 async fn restored_value_wins_over_a_delete_with_a_later_timestamp() {
     let mut cluster = RestartableCluster::start(&["a", "b", "c"], |config| {
         config.parameters.partitions = Partitions::new(1).unwrap();
-        config.wall_clock_timestamps = true;
+        config.wall_clock_timestamps = config.name.as_str() == "b";
         config.repair.read_repair = ReadRepair::Off;
         (config.repair.anti_entropy, config.repair.hinted_handoff) = (None, false);
     })
@@ -199,12 +201,10 @@ async fn restored_value_wins_over_a_delete_with_a_later_timestamp() {
     let [a, b] = ["a", "b"].map(|name| cluster.client(name).bucket("lww"));
     a.put("key", "old").consistency(Consistency::All).await.unwrap();
     let file = &back_up(&a).await;
-    cluster.nodes.stop("a").await.unwrap();
-    cluster.nodes.set_clock("b", chinwag_fuzz_net::ClockOffset::from_nanos(3_600_000_000_000));
+    // The coordinator of the restore sees the timestamp of the delete only in the response of c.
+    cluster.nodes.network().partition(["a", "b"].map(|name| [name.to_owned()]));
+    cluster.nodes.set_clock("b", chinwag_fuzz_net::ClockOffset::from_nanos(900_000_000));
     b.delete("key", None).await.unwrap();
-    sleep(Duration::from_secs(10)).await;
-    cluster.restart(&["a"]).await;
-    cluster.wait_until_stable().await;
     assert_eq!(restore(&a, file, &replacing("lww")).await.unwrap(), [Created]);
-    assert_eq!(values(&a.consistency(Consistency::All), "key").await, ["old"]);
+    assert_eq!(values(&a, "key").await, ["old"]);
 }

@@ -15,8 +15,10 @@ async fn fill(client: &Client, kind: BucketKind) {
         let (key, value) = (format!("key/{number:02}"), vec![b'x'; length]);
         if kind.has_registers() {
             client.write(key, value).await.unwrap();
-        } else {
+        } else if kind.has_siblings() {
             client.put(key.clone(), value).context(client.get(key).await.unwrap().context).await.unwrap();
+        } else {
+            client.put(key, value).await.unwrap();
         }
     };
     for (number, length) in (0..40).map(|number| (number, 20)).chain((10..20).map(|number| (number, 5))) {

@@ -75,5 +75,6 @@ pub(crate) async fn values(client: &Client, key: &str) -> Vec<String> {
 
 /// Deletes a key of a siblings bucket.
 pub(crate) async fn delete(client: &Client, key: &'static str) {
-    client.delete(key, client.get(key).await.unwrap().context).await.unwrap();
+    let context = Some(client.get(key).await.unwrap().context).filter(|context| !context.is_empty());
+    client.delete(key, context).await.unwrap();
 }

@@ -128,8 +128,12 @@ async fn change_a_key(case: &mut Case<'_>, bucket: &str, round: usize) {
     let key = format!("{}/changed-{}", case.name, round % 2);
     let action = case.pick(&["overwrite", "delete", "expire"]);
     let change = async |client: Client| {
-        let context = client.get(key.clone()).await?.context;
-        let put = client.put(key.clone(), round.to_string()).context(context.clone());
+        // Only a bucket with siblings accepts a context.
+        let context = Some(client.get(key.clone()).await?.context).filter(|context| !context.is_empty());
+        let mut put = client.put(key.clone(), round.to_string());
+        if let Some(context) = context.clone() {
+            put = put.context(context);
+        }
         match action {
             "delete" => client.delete(key.clone(), context).await,
             "expire" => put.ttl(SHORT_TTL).await,

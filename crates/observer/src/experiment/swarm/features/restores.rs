@@ -36,6 +36,9 @@ impl CaseKeys {
         if self.kind.has_registers() {
             return client.write(key, values[0]).await.map(drop).map_err(|error| error.to_string());
         }
+        if !self.kind.has_siblings() {
+            return client.put(key, values[0]).await.map(drop).map_err(|error| error.to_string());
+        }
         let context = client.get(key.clone()).await.map_err(|error| error.to_string())?.context;
         for &value in values {
             client
