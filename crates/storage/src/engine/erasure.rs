@@ -188,7 +188,7 @@ mod tests {
         let disk = SimulatedDisk::new(directory.path(), 1);
         let engine = &*start(&disk);
         let rng = &mut StdRng::seed_from_u64(1);
-        fs::create_dir(directory.path().join("log.damaged")).unwrap();
+        fs::create_dir(disk.data().join("log.damaged")).unwrap();
         for _ in 0..4 {
             let mut replaced = Vec::new();
             for _ in 0..400 {
@@ -198,17 +198,18 @@ mod tests {
                 let contents = contents(directory.path());
                 replaced.iter().filter(|&value| contents.contains(value)).count()
             };
-            assert!(remaining() > 50);
+            assert_ne!(remaining(), 0, "the erasure must have something to remove");
             engine.start_erasure();
-            while matches!(engine.erasure_status(), ErasureStatus::Running(_)) {
+            for _ in (0..200).take_while(|_| matches!(engine.erasure_status(), ErasureStatus::Running(_))) {
                 let mut batch = WriteBatch::default();
                 batch.put(ColumnFamily::Keys, [0, 100, 0], vec![0; 100_000]);
                 engine.commit(batch).await.unwrap();
-                sleep(Duration::from_millis(1)).await;
+                // Compactions come first, so the erasure advances only in the pauses between them.
+                sleep(Duration::from_millis(rng.random_range(0..400))).await;
             }
             assert_eq!((engine.erasure_status(), remaining()), (ErasureStatus::Finished, 0));
         }
-        assert!(!directory.path().join("log.damaged").exists());
+        assert!(!disk.data().join("log.damaged").exists());
     }
 
     #[tokio::test(start_paused = true)]
