@@ -4,6 +4,7 @@ mod copy;
 mod list;
 mod replication;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -349,8 +350,9 @@ fn render(buckets: &[BucketSettings], sizes: &[BucketSize]) -> String {
     }
     let mut headings = Vec::from_iter(columns.iter().map(|&(heading, align, _)| (heading, align)));
     headings.extend([("keys", Right), ("size", Right)].into_iter().filter(|_| !sizes.is_empty()));
+    let sizes = BTreeMap::from_iter(sizes.iter().map(|size| (&size.name, size)));
     let row = |bucket: &BucketSettings| {
-        let size = sizes.binary_search_by(|size| size.name.cmp(&bucket.name)).ok().map(|index| &sizes[index]);
+        let size = sizes.get(&bucket.name);
         let size_cells = [or_dash(size.map(|it| it.keys)), or_dash(size.map(|it| ByteSize(it.bytes)))];
         Vec::from_iter(columns.iter().map(|(_, _, cell)| cell(bucket)).chain(size_cells).take(headings.len()))
     };

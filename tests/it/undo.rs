@@ -68,6 +68,9 @@ async fn guide_to_undoing_a_deploy_runs_as_written_and_bad_input_changes_nothing
     let sizes = &shell(&cluster, "chinwag bucket list --json").await.json()["sizes"];
     assert_eq!(sizes["buckets"][1], serde_json::json!({ "name": "prices", "keys": 4, "bytes": 32 }));
     assert!(sizes["nodes"][0]["free_bytes"].as_u64() > Some(0), "{sizes}");
+    shell(&cluster, "chinwag bucket create carts; chinwag bucket create audit").await.text();
+    let listed = shell(&cluster, "chinwag bucket list").await.text().to_owned();
+    assert!(listed.contains(" 32 B\n") && !listed.contains("-\n"), "{listed}");
 }
 
 #[tokio::test]

@@ -47,7 +47,10 @@ impl Diagnostic for PrefixDeleteError {
     fn hint(&self) -> Option<String> {
         let repeat = "repeat the command to delete the remaining keys";
         Some(match self {
-            Self::EmptyPrefix => "to delete a whole bucket, use `chinwag bucket delete`".to_owned(),
+            Self::EmptyPrefix => {
+                "name a prefix. `chinwag bucket delete` deletes a whole bucket other than `default`"
+                    .to_owned()
+            }
             Self::Interrupted(error) => request::hint(error)
                 .map_or_else(|| repeat.to_owned(), |remedy| format!("{remedy}. Then {repeat}")),
             Self::ChangedMeanwhile(_) => repeat.to_owned(),
@@ -67,7 +70,8 @@ impl PrefixDelete {
         let mut result = PrefixDeletion::default();
         if count > 0 {
             if !self.yes {
-                confirm(&format!("Delete {}?", counted(count, "key"))).await?;
+                let prefix = readable(&self.prefix);
+                confirm(&format!("Delete all keys with the prefix {prefix}, including any that were written since this listing?")).await?;
             }
             let progress = ProgressReporter::new(count);
             let show = |PrefixDeletion { deleted, .. }| {

@@ -39,7 +39,7 @@ pub use file::{BackupHeader, BackupManifest, BucketContents, ClusterBackupReader
 use file::{ClusterBackupWriter, KeyChunk};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-pub use live_restore::{LiveRestoreOptions, RestoreOutcome, RestoredKey};
+pub use live_restore::{LiveRestoreOptions, LiveRestorePlan, RestoreOutcome, RestoredKey};
 pub use restore::{RestoreId, RestoreIdError, RestoreOptions, RestorePlan, SupersededCredentials};
 use transfer::{BucketImport, PartitionExport, check_target};
 

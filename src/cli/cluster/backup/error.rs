@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use chinwag_client::ErrorCode;
 use chinwag_client::backup::{BackupFileError, BackupManifest, RestoreId, TransferError};
 
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -49,6 +50,12 @@ impl Diagnostic for TransferFailure {
             None => step.to_owned(),
         };
         Some(match self {
+            // The node's hint may suggest a lower consistency level, which a restore does not have.
+            Self::Comparison(Request(error)) | Self::LiveRestore(Request(error))
+                if error.code() == ErrorCode::Unavailable =>
+            {
+                format!("check the nodes with `chinwag cluster status`. Then {REPEAT_LIVE_RESTORE}")
+            }
             Self::Unchanged(Request(error)) | Self::Comparison(Request(error)) => request::hint(error)?,
             Self::Unchanged(WrongKind { name, required, .. }) if name == "default" => format!(
                 "create the cluster with kind = \"{required}\" in [buckets.default], or restore each bucket with \
@@ -70,7 +77,7 @@ impl Diagnostic for TransferFailure {
                 format!("name a bucket of kind {required} with --into")
             }
             Self::LiveRestore(Request(error)) => after_remedy(error, REPEAT_LIVE_RESTORE),
-            Self::LiveRestore(_) => REPEAT_LIVE_RESTORE.to_owned(),
+            Self::LiveRestore(_) => format!("check the backup and the bucket. Then {REPEAT_LIVE_RESTORE}"),
             Self::Copy(Request(error)) => {
                 after_remedy(error, "delete the target bucket, and copy into a new bucket")
             }
@@ -140,7 +147,7 @@ impl Diagnostic for UnrestoredKeysError {
     }
 
     fn hint(&self) -> Option<String> {
-        Some("--dry-run lists the keys; raise a limit with `chinwag bucket set` if necessary, and repeat the command".to_owned())
+        Some("repeat the command. If a key exceeds a limit, first raise that limit with `chinwag bucket set`; --dry-run lists such keys".to_owned())
     }
 }
 

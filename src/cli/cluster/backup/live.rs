@@ -8,7 +8,8 @@ use bytes::Bytes;
 use chinwag_client::Client;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::backup::{
-    BackupFileError, ClusterBackupReader, LiveRestoreOptions, RestoreOutcome, RestoredKey, TransferError,
+    BackupFileError, ClusterBackupReader, LiveRestoreOptions, LiveRestorePlan, RestoreOutcome, RestoredKey,
+    TransferError,
 };
 use chinwag_gateway::documents::JsonBytes;
 use serde::Serialize;
@@ -50,6 +51,7 @@ struct RestoreCounts {
     replaced: u64,
     equal: u64,
     different: u64,
+    unplanned: u64,
     expired: u64,
     failed: u64,
     /// The first key that has failed, and the reason.
@@ -88,15 +90,16 @@ impl ClusterRestoreCommand {
             prefix: self.live.prefix.clone().unwrap_or_default().into_encoded_bytes().into(),
             replace: self.live.replace,
             dry_run: true,
+            plan: None,
         };
         let client = self.connection.client()?;
         let restoring = async {
-            let planned = self.pass(&client, &file, &options).await?;
+            let (planned, plan) = self.pass(&client, &file, saved.kind, &options).await?;
             let target = self.into.as_deref().unwrap_or(bucket);
             let time = started_at(&manifest.header);
             output::print_stderr(&format!(
                 "restoring the backup of {time} into bucket {target} would\n{}",
-                planned.describe_plan()
+                planned.describe_plan(saved.kind)
             ));
             if self.live.dry_run {
                 return Ok(None);
@@ -109,9 +112,8 @@ impl ClusterRestoreCommand {
                 confirm(&format!("Restore {}?", text::counted(planned.created + planned.replaced, "key")))
                     .await?;
             }
-            self.pass(&client, &file, &LiveRestoreOptions { dry_run: false, ..options.clone() })
-                .await
-                .map(Some)
+            let options = LiveRestoreOptions { dry_run: false, plan: Some(plan), ..options.clone() };
+            self.pass(&client, &file, saved.kind, &options).await.map(|(counts, _)| Some(counts))
         };
         let counts = Box::pin(restoring).await;
         client.close().await;
@@ -123,8 +125,9 @@ impl ClusterRestoreCommand {
         &self,
         client: &Client,
         file: &File,
+        kind: BucketKind,
         options: &LiveRestoreOptions,
-    ) -> Result<RestoreCounts, CliError> {
+    ) -> Result<(RestoreCounts, LiveRestorePlan), CliError> {
         let progress = ProgressReporter::new(100);
         let verb = if options.dry_run { "compared" } else { "restoring: handled" };
         let mut counts = RestoreCounts::default();
@@ -135,22 +138,22 @@ impl ClusterRestoreCommand {
             if !self.live.dry_run {
                 progress.show(
                     key.percent.into(),
-                    &format!("{verb} {handled} keys, {}% of the backup", key.percent),
+                    &format!("{verb} {}, {}% of the backup", text::counted(handled, "key"), key.percent),
                 );
             } else if printed.is_ok() {
                 progress.clear();
-                printed = output::print(&planned_line(&key, self.output.json));
+                printed = output::print(&planned_line(&key, kind, self.output.json));
             }
             counts.record(key);
         };
         let result = client.admin().restore_live(from_start(file)?, options, on_key).await;
         progress.clear();
-        result.map_err(if options.dry_run {
+        let plan = result.map_err(if options.dry_run {
             TransferFailure::Comparison
         } else {
             TransferFailure::LiveRestore
         })?;
-        printed.map(|()| counts)
+        printed.map(|()| (counts, plan))
     }
 
     fn report(&self, counts: RestoreCounts) -> Result<Exit, CliError> {
@@ -158,8 +161,14 @@ impl ClusterRestoreCommand {
             output::print_json(&counts)?;
         } else {
             let created = text::counted(counts.created, "key");
-            let left = counts.equal + counts.different + counts.expired;
+            let left = counts.equal + counts.different + counts.unplanned + counts.expired;
             output::print(&format!("created {created}, replaced {}, and left {left}\n", counts.replaced))?;
+        }
+        if counts.unplanned > 0 {
+            output::print_stderr(&format!(
+                "warning: the restore has left {} that changed after the comparison; repeat the command to compare again",
+                text::counted(counts.unplanned, "key")
+            ));
         }
         match counts.first_failure {
             Some((key, reason)) => {
@@ -178,6 +187,7 @@ impl RestoreCounts {
             RestoreOutcome::Replaced => &mut self.replaced,
             RestoreOutcome::Equal => &mut self.equal,
             RestoreOutcome::Different => &mut self.different,
+            RestoreOutcome::Unplanned => &mut self.unplanned,
             RestoreOutcome::Expired => &mut self.expired,
             RestoreOutcome::Failed(reason) => {
                 self.first_failure.get_or_insert((key, reason));
@@ -186,7 +196,12 @@ impl RestoreCounts {
         } += 1;
     }
 
-    fn describe_plan(&self) -> String {
+    fn describe_plan(&self, kind: BucketKind) -> String {
+        let skipped = if kind.has_registers() {
+            "registers that expire, such as leases"
+        } else {
+            "expired since the backup"
+        };
         let failure = self
             .first_failure
             .as_ref()
@@ -199,7 +214,7 @@ impl RestoreCounts {
         ];
         let further = [
             ("leave", self.different, "different now; --replace restores these too"),
-            ("skip", self.expired, "expired since the backup, or leases"),
+            ("skip", self.expired, skipped),
             ("fail", self.failed, &failure[..]),
         ];
         let rows = always.into_iter().chain(further.into_iter().filter(|&(_, count, _)| count > 0));
@@ -211,13 +226,13 @@ impl RestoreCounts {
     }
 }
 
-fn planned_line(RestoredKey { key, outcome, .. }: &RestoredKey, is_json: bool) -> String {
+fn planned_line(RestoredKey { key, outcome, .. }: &RestoredKey, kind: BucketKind, is_json: bool) -> String {
     let (action, reason) = match outcome {
         RestoreOutcome::Created => ("create", None),
         RestoreOutcome::Replaced => ("replace", None),
         RestoreOutcome::Equal => ("leave", Some("equal")),
-        RestoreOutcome::Different => ("leave", Some("different")),
-        RestoreOutcome::Expired => ("skip", Some("expired")),
+        RestoreOutcome::Different | RestoreOutcome::Unplanned => ("leave", Some("different")),
+        RestoreOutcome::Expired => ("skip", Some(if kind.has_registers() { "expiring" } else { "expired" })),
         RestoreOutcome::Failed(reason) => ("fail", Some(&reason[..])),
     };
     if is_json {

@@ -1,5 +1,6 @@
 //! Restoring the keys of a backup into a bucket that is in use.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 
 use bytes::Bytes;
@@ -29,6 +30,23 @@ pub struct LiveRestoreOptions {
     pub replace: bool,
     /// If true, the keys are only compared, and each outcome says what a restore would do.
     pub dry_run: bool,
+    /// The result of a dry run with the same backup and options. The restore then makes no change that the dry run has not announced.
+    /// By default, the restore decides on each key when it reads that key.
+    pub plan: Option<LiveRestorePlan>,
+}
+
+/// The keys that a restore has created or replaced, or that a dry run would. A plan takes about 20 bytes for each such key.
+#[derive(Debug, Clone, Default)]
+pub struct LiveRestorePlan {
+    /// The position of each key among the selected keys of the backup, and whether the key had a value.
+    changes: BTreeMap<u64, bool>,
+}
+
+impl LiveRestorePlan {
+    /// Returns true if the plan covers a write of the key at `position`, which `exists` now or is absent.
+    fn allows(&self, position: u64, exists: bool) -> bool {
+        self.changes.get(&position).is_some_and(|&existed| existed || !exists)
+    }
 }
 
 /// The effect of a restore on one key of the backup.
@@ -42,6 +60,8 @@ pub enum RestoreOutcome {
     Equal,
     /// The key keeps another value, because [`LiveRestoreOptions::replace`] is false.
     Different,
+    /// The key has changed since the dry run of [`LiveRestoreOptions::plan`], and keeps that change.
+    Unplanned,
     /// The backup's value has expired, or is a register that expires.
     Expired,
     /// The key was not restored for this reason, such as a limit of the bucket or a concurrent change of a register.
@@ -63,7 +83,7 @@ pub struct RestoredKey {
 impl AdminClient<'_> {
     /// Restores the keys of one bucket of `backup` into a bucket that is in use, and calls `on_key` for each of them. Keys that the
     /// backup lacks are left alone. The contact node's audit log records a restore that is not a dry run. The reads of the backup block
-    /// the task.
+    /// the task. Returns the changes, to which a later call can be [limited](LiveRestoreOptions::plan).
     ///
     /// Each key is read with a strict quorum, and gets the backup's value through an ordinary strict write that is based on that read.
     /// The value therefore wins over an earlier delete, and watches deliver it. A concurrent write becomes a sibling in a bucket
@@ -90,7 +110,7 @@ impl AdminClient<'_> {
         mut backup: ClusterBackupReader<R>,
         options: &LiveRestoreOptions,
         mut on_key: impl FnMut(RestoredKey),
-    ) -> Result<(), TransferError> {
+    ) -> Result<LiveRestorePlan, TransferError> {
         let source = &backup.header().catalog;
         let partitions = source.parameters.partitions.count();
         let index = source.buckets.iter().position(|bucket| bucket.name == options.bucket);
@@ -111,7 +131,7 @@ impl AdminClient<'_> {
             };
             replacer.announce(change, &options.prefix).await?;
         }
-        let mut percent = 0;
+        let (mut percent, mut positions, mut plan) = (0, 0.., LiveRestorePlan::default());
         while let BackupItem::Keys(mut chunk) = backup.next_item()? {
             chunk.keys.retain(|exported| exported.has_value() && exported.key.starts_with(&options.prefix));
             if chunk.bucket != index || chunk.keys.is_empty() {
@@ -121,20 +141,23 @@ impl AdminClient<'_> {
             percent = (100 * u32::from(chunk.partition) / partitions).max(percent);
             let keys = Vec::from_iter(chunk.keys.iter().map(|exported| exported.key.clone()));
             let (nonce, decoded) = self.decode(target, chunk.keys).await?;
-            let restore = |(key, decoded): (Bytes, _)| {
+            let restore = |((key, decoded), position): ((Bytes, _), u64)| {
                 let replacer = &replacer;
                 async move {
-                    let outcome = restore_key(replacer, options, &key, decoded, nonce).await?;
-                    Ok::<_, RequestError>(RestoredKey { key, outcome, percent })
+                    let outcome = restore_key(replacer, options, (&key, position), decoded, nonce).await?;
+                    Ok::<_, RequestError>((position, RestoredKey { key, outcome, percent }))
                 }
             };
-            let mut restored =
-                stream::iter(keys.into_iter().zip(decoded)).map(restore).buffer_unordered(BATCH_CONCURRENCY);
-            while let Some(key) = restored.try_next().await? {
+            let keys = keys.into_iter().zip(decoded).zip(&mut positions);
+            let mut restored = stream::iter(keys).map(restore).buffer_unordered(BATCH_CONCURRENCY);
+            while let Some((position, key)) = restored.try_next().await? {
+                if matches!(key.outcome, RestoreOutcome::Created | RestoreOutcome::Replaced) {
+                    plan.changes.insert(position, key.outcome == RestoreOutcome::Replaced);
+                }
                 on_key(key);
             }
         }
-        Ok(())
+        Ok(plan)
     }
 
     /// Returns a random number, and the value of each of `keys`.
@@ -158,7 +181,7 @@ impl AdminClient<'_> {
 async fn restore_key(
     replacer: &KeyReplacer,
     options: &LiveRestoreOptions,
-    key: &Bytes,
+    (key, position): (&Bytes, u64),
     decoded: DecodedKey,
     nonce: u64,
 ) -> Result<RestoreOutcome, RequestError> {
@@ -176,6 +199,9 @@ async fn restore_key(
     };
     if options.dry_run || rejection.is_some() {
         return Ok(rejection.map_or(outcome, RestoreOutcome::Failed));
+    }
+    if options.plan.as_ref().is_some_and(|plan| !plan.allows(position, current.exists())) {
+        return Ok(RestoreOutcome::Unplanned);
     }
     match replacer.write(key, &current, Some(saved), xxh3_64_with_seed(key, nonce)).await {
         Ok(true) => Ok(outcome),

@@ -4,14 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings, ReadRepair};
-use chinwag_client::backup::RestoreOutcome::{self, Created, Different, Equal, Expired, Failed, Replaced};
+use chinwag_client::backup::RestoreOutcome::{
+    self, Created, Different, Equal, Expired, Failed, Replaced, Unplanned,
+};
 use chinwag_client::backup::{ClusterBackupReader, LiveRestoreOptions, TransferError};
 use chinwag_client::typed::Expiry;
-use chinwag_client::{Client, Consistency, KeySelector};
+use chinwag_client::{Client, Consistency, ErasureError, KeySelector};
+use chinwag_node::Config;
 use chinwag_node::membership::Partitions;
-use tokio::time::sleep;
+use chinwag_node::topology::{ClusterVersion, RAISE_VERSION_HINT};
+use chinwag_sim::SimCluster;
 
-use crate::support::{RestartableCluster, SmallCluster, TestNet, delete, values};
+use crate::support::{RestartableCluster, SmallCluster, TestNet, delete, poll_until, quiet_config, values};
 
 const MINUTE: Duration = Duration::from_mins(1);
 
@@ -187,6 +191,32 @@ async fn lease_is_not_restored_and_a_bucket_of_another_kind_is_rejected() {
 
 /// The clock of `b` is ahead, and `a` has missed the delete that `b` has coordinated.
 #[tokio::test(start_paused = true)]
+async fn restore_makes_no_change_that_its_dry_run_has_not_announced() {
+    let cluster = start().await;
+    let kind = BucketKind::Lww;
+    let client = &cluster.create(kind.name(), kind, None).await;
+    let keys = ["absent, then written", "equal, then deleted", "equal, then written", "wrong"];
+    for key in keys {
+        client.put(key, "old").await.unwrap();
+    }
+    let file = &back_up(client).await;
+    delete(client, keys[0]).await;
+    client.put(keys[3], "bad").await.unwrap();
+    let dry_run = LiveRestoreOptions { dry_run: true, ..replacing(kind.name()) };
+    let backup = ClusterBackupReader::new(&file[..]).unwrap();
+    let plan = client.admin().restore_live(backup, &dry_run, |_| ()).await.unwrap();
+
+    client.put(keys[0], "new").await.unwrap();
+    delete(client, keys[1]).await;
+    client.put(keys[2], "new").await.unwrap();
+    let options = LiveRestoreOptions { plan: Some(plan), ..replacing(kind.name()) };
+    assert_eq!(restore(client, file, &options).await.unwrap(), [Unplanned, Unplanned, Unplanned, Replaced]);
+    for (key, expected) in keys.into_iter().zip(["new", "", "new", "old"]) {
+        assert_eq!(read(client, kind, key).await, expected, "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn restored_value_wins_over_a_delete_with_a_later_timestamp() {
     let mut cluster = RestartableCluster::start(&["a", "b", "c"], |config| {
         config.parameters.partitions = Partitions::new(1).unwrap();
@@ -207,4 +237,22 @@ async fn restored_value_wins_over_a_delete_with_a_later_timestamp() {
     b.delete("key", None).await.unwrap();
     assert_eq!(restore(&a, file, &replacing("lww")).await.unwrap(), [Created]);
     assert_eq!(values(&a, "key").await, ["old"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_of_version_0_4_deletes_a_prefix_but_refuses_a_restore_and_an_erasure() {
+    let mut nodes = SimCluster::new(1);
+    let config = Config { listen: nodes.address("a"), ..quiet_config("a", 1, &[]) };
+    let level = ClusterVersion::V0_4.protocol_level();
+    Box::pin(nodes.start_with(config.clone(), |it| it.tls.protocol_level = level)).await.unwrap();
+    nodes.stop("a").await.unwrap();
+    Box::pin(nodes.start(config)).await.unwrap();
+    let client = nodes.connect().unwrap()["a"].clone();
+    poll_until("the node serves writes", async || client.put("key", "old").await.is_ok()).await;
+    let hint = Some(RAISE_VERSION_HINT.to_owned());
+    let file = back_up(&client).await;
+    assert_eq!(client.delete_prefix("k", |_| ()).await.unwrap().deleted, 1);
+    assert_eq!(restore(&client, &file, &replacing("default")).await.unwrap_err().hint(), hint);
+    let erased = client.admin().erase(|_| ()).await;
+    assert!(matches!(erased, Err(ErasureError::Request(error)) if error.hint() == hint));
 }
