@@ -188,8 +188,9 @@ pub(super) async fn erase(case: &mut Case<'_>) -> CaseResult {
             let mut after = None;
             loop {
                 let page = client.admin().dump(after).await?;
-                let mut values =
-                    page.entries.iter().flat_map(|entry| &entry.versions).flat_map(|(_, value)| value);
+                // Another case may have restored a backup of the bucket under a new name, where nobody replaces the secret.
+                let entries = page.entries.iter().filter(|entry| entry.bucket == bucket);
+                let mut values = entries.flat_map(|entry| &entry.versions).flat_map(|(_, value)| value);
                 let is_found = values.any(|value| value.ends_with(secret.as_bytes()));
                 if is_found || page.next.is_none() {
                     return Ok::<_, RequestError>(is_found);
