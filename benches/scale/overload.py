@@ -196,10 +196,10 @@ def bench(cluster: ScaleCluster, flags: str, seconds: int = SECONDS) -> dict:
 
 
 def sweep(options: argparse.Namespace, cleanup: ExitStack) -> None:
-    """Offers half to ten times the capacity over each protocol, to nodes that have a twentieth of a core each."""
+    """Offers half to ten times the capacity over each protocol, to nodes that have `--cores` each."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     cluster = ScaleCluster(options.binary, cleanup)
-    limit = partial(limited_cpu, cluster, 0.05)
+    limit = partial(limited_cpu, cluster, options.cores)
 
     def over_quic(rate: float | None) -> float:
         flags = f"--rate {rate:.0f} --connections 16" if rate else "--clients 900"

@@ -482,6 +482,7 @@ def main() -> None:
     parser.add_argument("binary", type=lambda path: Path(path).resolve(), help="a release build of chinwag")
     parser.add_argument("parts", nargs="*", metavar="part", help="the parts to run (default: the first six)")
     parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys (default: a million)")
+    parser.add_argument("--cores", type=float, default=0.1, help="the cores of each node in `sweep` (default: 0.1)")
     parser.add_argument("--baseline", type=Path, help="another build, which runs each part first, for comparison")
     options = parser.parse_intermixed_args()
     if unknown := set(options.parts) - set(PARTS):
@@ -490,7 +491,7 @@ def main() -> None:
         for binary in filter(None, [options.baseline, options.binary]):
             print(f"{part.__name__} with {binary}", flush=True)
             with ExitStack() as cleanup:
-                part(argparse.Namespace(binary=binary.resolve(), keys=options.keys), cleanup)
+                part(argparse.Namespace(binary=binary.resolve(), keys=options.keys, cores=options.cores), cleanup)
         for (label, unit), figures in list(FIGURES.items()):
             if options.baseline and len(figures) == 2 and figures[0]:
                 report(f"{label.rpartition(', to ')[0]}, to the baseline", figures[1], figures[0], unit, None)
