@@ -292,7 +292,7 @@ fn http_samples(operation: &str, path: &str) -> Vec<(Need, &'static str, Value)>
     let plain = |need, query| (need, query, json!({}));
     match operation {
         "live" | "ready" | "openapi" => vec![plain(Nothing, "")],
-        "buckets" | "members" | "ring" | "status" | "links" | "metrics" | "activity" => {
+        "buckets" | "members" | "ring" | "status" | "links" | "metrics" | "activity" | "sizes" => {
             vec![plain(Monitor, "")]
         }
         "get" | "get_raw" => vec![plain(ReadKey, "")],

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::support::{
-    RestartableCluster, TestNet, TestNode, client, delete, quiet_config, until_converged, values,
+    RestartableCluster, TestNet, TestNode, client, delete, metric, quiet_config, until_converged, values,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -202,4 +202,10 @@ async fn erasure_fails_if_a_member_restarts_between_two_steps() {
     };
     let (erased, ()) = tokio::join!(biased; erasing, restart);
     assert_eq!(failures(erased.unwrap_err()).1, ["e: the node has restarted since the erasure began"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn free_space_of_a_simulated_disk_is_one_gibibyte() {
+    let cluster = DiskCluster::start().await;
+    assert_eq!(metric(&client(&cluster.nodes[0]), "chinwag_storage_free_bytes").await, 1 << 30);
 }

@@ -4,7 +4,7 @@ use chinwag_client::Client;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_node::membership::Partitions;
 
-use crate::support::{RestartableCluster, poll_until};
+use crate::support::{RestartableCluster, metric, poll_until};
 
 const KINDS: [BucketKind; 4] =
     [BucketKind::Lww, BucketKind::Register, BucketKind::Siblings, BucketKind::Typed];
@@ -60,6 +60,19 @@ async fn sizes_follow_writes_restarts_crashes_and_moves() {
         fill(&client.bucket(kind.name()), kind).await;
     }
     wait_until_exact(&client).await;
+
+    assert_eq!(metric(&client, "chinwag_storage_recounting").await, 0);
+    // Three buckets have three replicas, and one has two.
+    for (name, one_copy) in [("chinwag_storage_bucket_keys", 30), ("chinwag_storage_bucket_bytes", 630)] {
+        let mut total = 0;
+        for node in ["a", "b", "c"] {
+            let metrics = cluster.client(node).metrics().await.unwrap();
+            let samples =
+                metrics.iter().filter(|metric| metric.name == name).flat_map(|metric| &metric.samples);
+            total += samples.map(|sample| sample.value).sum::<u64>();
+        }
+        assert_eq!(total, 11 * one_copy, "{name}");
+    }
 
     let before = ["b", "c"].map(|name| cluster.nodes.node(name).unwrap().store().sizes());
     cluster.nodes.kill("b").await.unwrap();
