@@ -103,6 +103,11 @@ pub(crate) fn hint(error: &RequestError) -> Option<String> {
     Some(hint.to_owned())
 }
 
+/// Returns a hint that names the remedy for `error`, if there is one, and then `next_step`.
+pub(crate) fn after_remedy(error: &RequestError, next_step: &str) -> String {
+    hint(error).map_or_else(|| next_step.to_owned(), |remedy| format!("{remedy}. Then {next_step}"))
+}
+
 #[cfg(test)]
 mod tests {
     use chinwag_client::ErrorResponse;

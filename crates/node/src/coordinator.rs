@@ -548,7 +548,7 @@ fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcErr
 /// Builds the error for a request that was not sent because too few replicas are reachable. `members` is the
 /// cluster size.
 fn quorum_unavailable(reachable: usize, needed: usize, what: &str, members: usize) -> ErrorResponse {
-    let fewer = if reachable > 0 { ", or use a lower consistency level" } else { "" };
+    let fewer = if reachable > 0 { "; a get or put can also use a lower consistency level" } else { "" };
     let advice = match members {
         1 => "this node has no peers; start more nodes with `--seed-node ADDRESS`",
         _ => "check which nodes are down with `chinwag cluster members`",

@@ -1,7 +1,7 @@
 //! The request dispatcher for clients and peers. The transport has already authorized each request.
 //!
 //! `peer` dispatches the requests of other nodes. `pages` serves dumps. `metrics` reports on this
-//! node and `status` on the cluster. `admin` executes operators' changes. `listing`, `conflicts` and `watches`
+//! node and `status` on the cluster, whose members it asks through `reports`. `admin` executes operators' changes. `listing`, `conflicts` and `watches`
 //! cover many keys, and query all primaries through `coverage`. `bulk` exports and imports buckets. `resp` keeps
 //! track of the Redis front ends. `in_process` serves the clients in this process, and `parking` lets requests wait for a slow disk.
 
@@ -19,6 +19,7 @@ mod pages;
 mod parking;
 mod peer;
 mod rebalance_plan;
+mod reports;
 mod resp;
 mod saved_values;
 mod sizes;

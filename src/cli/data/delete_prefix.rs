@@ -1,7 +1,10 @@
 //! `chinwag delete --prefix`: previews, confirms and deletes the keys that start with a prefix.
 
+use std::pin::pin;
+
 use bytes::Bytes;
-use chinwag_client::{Client, ErrorResponse, PrefixDeletion, RequestError};
+use chinwag_client::{Client, PrefixDeletion, RequestError};
+use futures_util::TryStreamExt as _;
 use serde_json::json;
 
 use super::list::key_line;
@@ -10,7 +13,7 @@ use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
 use crate::cli::output::progress::ProgressReporter;
 use crate::cli::output::text::{counted, readable};
-use crate::cli::request::{self, read_failed};
+use crate::cli::request::{after_remedy, read_failed};
 
 /// The number of keys that the preview names.
 const EXAMPLES_MAX: usize = 5;
@@ -51,8 +54,7 @@ impl Diagnostic for PrefixDeleteError {
                 "name a prefix. `chinwag bucket delete` deletes a whole bucket other than `default`"
                     .to_owned()
             }
-            Self::Interrupted(error) => request::hint(error)
-                .map_or_else(|| repeat.to_owned(), |remedy| format!("{remedy}. Then {repeat}")),
+            Self::Interrupted(error) => after_remedy(error, repeat),
             Self::ChangedMeanwhile(_) => repeat.to_owned(),
         })
     }
@@ -98,29 +100,19 @@ impl PrefixDelete {
     async fn preview(&self, client: &Client) -> Result<u64, CliError> {
         let progress = (!self.dry_run).then(|| ProgressReporter::new(1));
         let (mut count, mut examples) = (0, Vec::new());
-        let mut next = Some(Bytes::new());
-        while let Some(after) = next {
-            let page = client.list(self.prefix.clone()).after(after).await.map_err(read_failed)?;
-            if let Some(reason) = page.incomplete {
-                return Err(read_failed(
-                    ErrorResponse::unavailable(format!("cannot list all keys: {reason}")).into(),
-                ));
-            }
-            count += page.keys.len() as u64;
+        let mut pages = pin!(client.list_all(self.prefix.clone()));
+        while let Some(keys) = pages.try_next().await.map_err(read_failed)? {
+            count += keys.len() as u64;
             if let Some(progress) = &progress {
                 progress.show(0, &format!("found {count} keys so far"));
                 examples.extend(
-                    page.keys
-                        .iter()
+                    keys.iter()
                         .take(EXAMPLES_MAX - examples.len())
                         .map(|key| format!("\n  {}", readable(key))),
                 );
             } else {
-                output::print_chunk(&String::from_iter(
-                    page.keys.iter().map(|key| key_line(key, self.json)),
-                ))?;
+                output::print_chunk(&String::from_iter(keys.iter().map(|key| key_line(key, self.json))))?;
             }
-            next = page.next;
         }
         progress.inspect(ProgressReporter::clear);
         let more = if !examples.is_empty() && count > examples.len() as u64 { "\n  ..." } else { "" };

@@ -155,7 +155,7 @@ impl Client {
     }
 }
 
-/// Calls `attempt` until it succeeds, fails for good, or `retry_for` has passed since its first transient failure. An attempt may
+/// Calls `attempt` until it succeeds, fails with an error that is not retryable, or `retry_for` has passed since its first transient failure. An attempt may
 /// follow one whose outcome is unknown.
 pub(super) async fn repeat_while_transient<T, F: Future<Output = Result<T, RequestError>>>(
     retry_for: Duration,

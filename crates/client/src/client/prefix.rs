@@ -1,9 +1,11 @@
-//! Deletes all keys that begin with a prefix.
+//! Lists or deletes all keys that begin with a prefix.
+
+use std::pin::pin;
 
 use bytes::Bytes;
 use chinwag_protocol::auth::AnnouncedChange;
 use chinwag_protocol::wire::ErrorResponse;
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 
 use super::batch::BATCH_CONCURRENCY;
 use super::failover::repeat_while_transient;
@@ -52,10 +54,8 @@ impl Client {
             if current.exists() { replacer.write(&key, &current, None, 0).await.map(Some) } else { Ok(None) }
         };
         let mut result = PrefixDeletion::default();
-        let mut next = Some(Bytes::new());
-        while let Some(after) = next {
-            let keys;
-            (keys, next) = self.complete_page(&prefix, &after).await?;
+        let mut pages = pin!(self.list_all(prefix));
+        while let Some(keys) = pages.try_next().await? {
             let mut deletes = stream::iter(keys).map(delete).buffer_unordered(BATCH_CONCURRENCY);
             while let Some(is_deleted) = deletes.try_next().await? {
                 result.deleted += u64::from(is_deleted == Some(true));
@@ -64,6 +64,28 @@ impl Client {
             }
         }
         Ok(result)
+    }
+
+    /// Lists all keys of this client's bucket that begin with `prefix`, in ascending order and one page at a time. Unlike
+    /// [`list`](Self::list), the stream never yields a page that may lack keys.
+    ///
+    /// # Errors
+    /// The stream ends with a [`RequestError`] if a page keeps failing or stays incomplete for the client's timeout (5 s by default).
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use futures_util::TryStreamExt as _;
+    /// # async fn example(client: chinwag_client::Client) -> Result<(), chinwag_client::RequestError> {
+    /// let keys = client.list_all("carts/").try_concat().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn list_all(&self, prefix: impl Into<Bytes>) -> impl Stream<Item = Result<Vec<Bytes>, RequestError>> {
+        stream::try_unfold((prefix.into(), Some(Bytes::new())), move |(prefix, after)| async move {
+            let Some(after) = after else { return Ok(None) };
+            let (keys, next) = self.complete_page(&prefix, &after).await?;
+            Ok(Some((keys, (prefix, next))))
+        })
     }
 
     /// Lists one page of keys, and returns it with the start of the next page. Fails if the page may lack keys.

@@ -24,8 +24,7 @@ use hyper::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use percent_encoding::{percent_decode, percent_decode_str};
-use tokio::time::sleep;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::memory::reserve;
 use super::parameters::{Parameter, ParameterLocation};

@@ -88,13 +88,8 @@ impl NodeService {
         let Some((before, next, partitions_at_risk, reports)) = planned else {
             return Ok(RebalancePlan::default());
         };
-        let usage = reports.keys().map(|&node| async move {
-            if node == self.peers.me {
-                return Some(self.storage_usage().await);
-            }
-            timeout(PEER_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()
-        });
-        let mut plan = rebalance_plan::plan(&before, &next, join_all(usage).await.into_iter().flatten());
+        let usage = self.storage_usage_of(&reports, PEER_TIMEOUT).await;
+        let mut plan = rebalance_plan::plan(&before, &next, usage.into_values());
         let mismatches = self.handshake_mismatches(&self.peers.view());
         let may_be_lost = |node| !mismatches.contains_key(&node);
         plan.warnings.extend(rebalance_plan::stalled_moves(&next, &before, &reports, may_be_lost));

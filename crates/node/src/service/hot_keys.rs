@@ -1,18 +1,14 @@
 //! Collects the [most costly keys](crate::coordinator::hot_keys) from all members.
 
-use std::time::Duration;
-
 use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_topology::Capability;
-use futures_util::future::join_all;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::NodeService;
+use super::reports::OPERATOR_REPORT_TIMEOUT;
 use crate::buckets::bucket_id;
-
-/// The timeout for a peer's report. The peer may be overloaded.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::coordinator::names;
 
 impl NodeService {
     /// Returns the most costly keys that this node has coordinated in `bucket`, or in all buckets.
@@ -30,23 +26,13 @@ impl NodeService {
         if bucket.is_some() {
             view.buckets()?.bucket(bucket.as_deref())?;
         }
-        let is_supported = view.configuration.version().supports(Capability::HotKeys);
-        let report_of = async |node| {
-            let fetch = timeout(REPORT_TIMEOUT, self.peers.hot_keys(node, bucket.clone()));
-            let report = if is_supported && view.is_reachable(node) {
-                fetch.await.ok().and_then(Result::ok)
-            } else {
-                None
-            };
-            report.unwrap_or_else(|| HotKeyReport {
-                missing_nodes: vec![view.name(node)],
-                ..HotKeyReport::default()
-            })
-        };
-        let peers =
-            Vec::from_iter(view.configuration.current_members().filter(|&node| node != self.peers.me));
-        let mut report = self.own_hot_keys(bucket.as_deref());
-        join_all(peers.into_iter().map(report_of)).await.into_iter().for_each(|other| report.merge(other));
+        let own = async { self.own_hot_keys(bucket.as_deref()) };
+        let fetch = |node| self.peers.hot_keys(node, bucket.clone());
+        let reporting = self.nodes_with(&view, Capability::HotKeys);
+        let reports = self.collect_reports(reporting, OPERATOR_REPORT_TIMEOUT, own, fetch).await;
+        let missing = view.configuration.current_members().filter(|node| !reports.contains_key(node));
+        let mut report = HotKeyReport { missing_nodes: names(&view, missing), ..HotKeyReport::default() };
+        reports.into_values().for_each(|other| report.merge(other));
         Ok(report)
     }
 }

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::MemberState;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::NodeService;
 use crate::cluster::wire::RespReport;
@@ -55,18 +54,16 @@ impl NodeService {
         RespReport { address: self.config.resp_address.clone(), refusals: self.resp.recent_refusals() }
     }
 
-    async fn resp_report_of(&self, node: NodeId) -> Option<RespReport> {
-        if node == self.peers.me {
-            return Some(self.resp_report());
-        }
-        timeout(REPORT_TIMEOUT, self.peers.resp_report(node)).await.ok()?.ok()
+    async fn resp_reports(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, RespReport> {
+        let own = async { self.resp_report() };
+        self.collect_reports(nodes, REPORT_TIMEOUT, own, |node| self.peers.resp_report(node)).await
     }
 
     /// Sums the recent refusals of those `nodes` that respond in time.
     pub(super) async fn refusals_of(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<String, u64> {
-        let reports = join_all(nodes.map(|node| self.resp_report_of(node))).await;
+        let reports = self.resp_reports(nodes.collect()).await;
         let mut sums = BTreeMap::<_, u64>::new();
-        for (name, count) in reports.into_iter().flatten().flat_map(|report| report.refusals) {
+        for (name, count) in reports.into_values().flat_map(|report| report.refusals) {
             let sum = sums.entry(name).or_default();
             *sum = sum.saturating_add(count);
         }
@@ -77,17 +74,16 @@ impl NodeService {
     pub(super) async fn resp_addresses(&self) -> Vec<String> {
         let view = self.peers.view();
         let alive = view.listed().filter(|(_, member)| member.info.state == MemberState::Alive);
-        let address_of = async |node, generation| {
-            let known = self.resp.addresses.lock().get(&node).filter(|it| it.0 == generation).cloned();
-            if let Some((_, address)) = known {
-                return address;
-            }
-            let address = self.resp_report_of(node).await?.address;
-            self.resp.addresses.lock().insert(node, (generation, address.clone()));
-            address
+        let alive = Vec::from_iter(alive.map(|(node, member)| (node, member.info.generation)));
+        let known = |&(node, generation): &(NodeId, u64)| {
+            let addresses = self.resp.addresses.lock();
+            addresses.get(&node).filter(|it| it.0 == generation).map(|(_, address)| address.clone())
         };
-        let requests = Vec::from_iter(alive.map(|(node, member)| address_of(node, member.info.generation)));
-        join_all(requests).await.into_iter().flatten().collect()
+        let unknown = BTreeMap::from_iter(alive.iter().copied().filter(|member| known(member).is_none()));
+        for (node, report) in self.resp_reports(unknown.keys().copied().collect()).await {
+            self.resp.addresses.lock().insert(node, (unknown[&node], report.address));
+        }
+        alive.iter().filter_map(known).flatten().collect()
     }
 }
 

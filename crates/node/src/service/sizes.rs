@@ -1,23 +1,18 @@
 //! Collects the sizes of the buckets and the free disk space from all members.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::sizes::{BucketSize, ClusterSizes, NodeDisk};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::DataSize;
 use chinwag_topology::Capability;
-use futures_util::future::join_all;
-use tokio::time::timeout;
 
 use super::NodeService;
+use super::reports::OPERATOR_REPORT_TIMEOUT;
 use crate::buckets::{Bucket, bucket_id};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::NodeSizes;
-
-/// The timeout for a peer's report.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeService {
     pub(super) fn own_sizes(&self) -> NodeSizes {
@@ -27,30 +22,22 @@ impl NodeService {
     pub(super) async fn sizes(&self) -> Result<ClusterSizes, ErrorResponse> {
         let view = &*self.peers.view();
         view.check_has_cluster()?;
-        let is_supported = view.configuration.version().supports(Capability::Sizes);
-        let report_of = async |node| match node {
-            _ if node == self.peers.me => Some(self.own_sizes()),
-            _ if is_supported && view.is_reachable(node) => {
-                timeout(REPORT_TIMEOUT, self.peers.sizes(node)).await.ok()?.ok()
-            }
-            _ => None,
-        };
+        let (reporting, own) = (self.nodes_with(view, Capability::Sizes), async { self.own_sizes() });
+        let mut reports = self
+            .collect_reports(reporting, OPERATOR_REPORT_TIMEOUT, own, |node| self.peers.sizes(node))
+            .await;
+        reports.retain(|&node, _| view.configuration.is_current_member(node));
         let mut members = Vec::from_iter(view.configuration.current_members());
         members.sort_by_key(|&member| view.name(member));
         let mut sizes = ClusterSizes::default();
-        let mut reports = BTreeMap::new();
-        for (&member, report) in members.iter().zip(join_all(members.iter().copied().map(report_of)).await) {
+        for member in members {
             let name = view.name(member);
-            let Some(report) = report else {
-                sizes.missing_nodes.push(name);
-                continue;
-            };
-            sizes.nodes.push(NodeDisk {
-                name,
-                free_bytes: report.free_bytes,
-                is_recounting: report.stored.is_estimate,
-            });
-            reports.insert(member, report);
+            match reports.get(&member) {
+                Some(&NodeSizes { free_bytes, ref stored }) => {
+                    sizes.nodes.push(NodeDisk { name, free_bytes, is_recounting: stored.is_estimate });
+                }
+                None => sizes.missing_nodes.push(name),
+            }
         }
         let replicas = replicas_by_class(view, &reports);
         let size_of = |bucket: &Bucket| {

@@ -20,8 +20,6 @@ use chinwag_topology::{
     ClusterConfiguration, ClusterVersion, ConfigurationChange, NodeReports, Placement, QuorumRule,
     ReplicaGroup, RingStatus,
 };
-use futures_util::future::join_all;
-use tokio::time::timeout;
 
 use self::certificates::CertificateProblems;
 use self::links::LinkReports;
@@ -33,7 +31,7 @@ use crate::cluster::links::LinkCheck;
 use crate::cluster::topology::has_diverged;
 use crate::cluster::topology::other_clusters::ForeignNode;
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::NodeSettings;
+use crate::cluster::wire::{NodeSettings, StorageUsage};
 use crate::coordinator::StalenessCounts;
 
 /// The timeout for fetching the staleness statistics and settings of a node that has just reported.
@@ -114,13 +112,8 @@ impl NodeService {
 
     /// Fetches the settings of each node in `reports` that responds in time.
     async fn settings_of(&self, reports: &NodeReports) -> BTreeMap<NodeId, NodeSettings> {
-        let requests = reports.keys().map(|&node| async move {
-            if node == self.peers.me {
-                return Some((node, self.settings()));
-            }
-            Some((node, timeout(DETAILS_TIMEOUT, self.peers.settings(node)).await.ok()?.ok()?))
-        });
-        join_all(requests).await.into_iter().flatten().collect()
+        let (nodes, own) = (reports.keys().copied().collect(), async { self.settings() });
+        self.collect_reports(nodes, DETAILS_TIMEOUT, own, |node| self.peers.settings(node)).await
     }
 
     /// Estimates the progress of each node in `reports` that is receiving keys.
@@ -132,28 +125,27 @@ impl NodeService {
         if reports.values().all(|report| report.incoming.is_empty()) {
             return BTreeMap::new();
         }
-        let requests = reports.keys().map(|&node| async move {
-            if node == self.peers.me {
-                return Some((node, self.storage_usage().await));
-            }
-            Some((node, timeout(DETAILS_TIMEOUT, self.peers.storage_usage(node)).await.ok()?.ok()?))
-        });
-        transfers::estimate(view, reports, &join_all(requests).await.into_iter().flatten().collect())
+        transfers::estimate(view, reports, &self.storage_usage_of(reports, DETAILS_TIMEOUT).await)
+    }
+
+    /// Fetches the storage usage of each node in `reports` that responds within `limit`.
+    pub(super) async fn storage_usage_of(
+        &self,
+        reports: &NodeReports,
+        limit: Duration,
+    ) -> BTreeMap<NodeId, StorageUsage> {
+        let nodes = reports.keys().copied().collect();
+        self.collect_reports(nodes, limit, self.storage_usage(), |node| self.peers.storage_usage(node)).await
     }
 
     /// Sums the staleness statistics of the nodes in `reports`.
     async fn staleness(&self, reports: &NodeReports) -> Vec<StaleReads> {
-        let others = reports.keys().filter(|&&it| it != self.peers.me);
-        let responses =
-            join_all(others.map(|&peer| timeout(DETAILS_TIMEOUT, self.peers.staleness(peer)))).await;
+        let nodes = reports.keys().copied().collect();
+        let own = async { self.coordinator.staleness(StalenessCounts::reads) };
+        let reports =
+            self.collect_reports(nodes, DETAILS_TIMEOUT, own, |node| self.peers.staleness(node)).await;
         let mut sums = BTreeMap::<_, FreshnessCounts>::new();
-        for reads in responses
-            .into_iter()
-            .flatten()
-            .flatten()
-            .flatten()
-            .chain(self.coordinator.staleness(StalenessCounts::reads))
-        {
+        for reads in reports.into_values().flatten() {
             *sums.entry((reads.bucket, reads.consistency)).or_default() += reads.verdicts;
         }
         sums.into_iter()

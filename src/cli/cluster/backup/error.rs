@@ -3,12 +3,11 @@
 use std::io;
 use std::path::PathBuf;
 
-use chinwag_client::ErrorCode;
 use chinwag_client::backup::{BackupFileError, BackupManifest, RestoreId, TransferError};
 
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output::text::counted;
-use crate::cli::request;
+use crate::cli::request::{self, after_remedy};
 
 const RESTORE_ELSEWHERE: &str =
     "restore into a new cluster, or restore one bucket under a new name with --bucket and --into";
@@ -45,17 +44,7 @@ impl Diagnostic for TransferFailure {
 
     fn hint(&self) -> Option<String> {
         use TransferError::{NotEmpty, Request, WrongKind};
-        let after_remedy = |error, step: &str| match request::hint(error) {
-            Some(remedy) => format!("{remedy}. Then {step}"),
-            None => step.to_owned(),
-        };
         Some(match self {
-            // The node's hint may suggest a lower consistency level, which a restore does not have.
-            Self::Comparison(Request(error)) | Self::LiveRestore(Request(error))
-                if error.code() == ErrorCode::Unavailable =>
-            {
-                format!("check the nodes with `chinwag cluster status`. Then {REPEAT_LIVE_RESTORE}")
-            }
             Self::Unchanged(Request(error)) | Self::Comparison(Request(error)) => request::hint(error)?,
             Self::Unchanged(WrongKind { name, required, .. }) if name == "default" => format!(
                 "create the cluster with kind = \"{required}\" in [buckets.default], or restore each bucket with \

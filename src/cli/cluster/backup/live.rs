@@ -89,12 +89,10 @@ impl ClusterRestoreCommand {
             into: self.into.clone(),
             prefix: self.live.prefix.clone().unwrap_or_default().into_encoded_bytes().into(),
             replace: self.live.replace,
-            dry_run: true,
-            plan: None,
         };
         let client = self.connection.client()?;
         let restoring = async {
-            let (planned, plan) = self.pass(&client, &file, saved.kind, &options).await?;
+            let (planned, plan) = self.compare(&client, &file, saved.kind, options).await?;
             let target = self.into.as_deref().unwrap_or(bucket);
             let time = started_at(&manifest.header);
             output::print_stderr(&format!(
@@ -112,33 +110,29 @@ impl ClusterRestoreCommand {
                 confirm(&format!("Restore {}?", text::counted(planned.created + planned.replaced, "key")))
                     .await?;
             }
-            let options = LiveRestoreOptions { dry_run: false, plan: Some(plan), ..options.clone() };
-            self.pass(&client, &file, saved.kind, &options).await.map(|(counts, _)| Some(counts))
+            apply(&client, &file, &plan, planned).await.map(Some)
         };
         let counts = Box::pin(restoring).await;
         client.close().await;
         counts?.map_or(Ok(Exit::Success), |counts| self.report(counts))
     }
 
-    /// Compares or restores all selected keys.
-    async fn pass(
+    /// Compares all selected keys, and lists them in a dry run.
+    async fn compare(
         &self,
         client: &Client,
         file: &File,
         kind: BucketKind,
-        options: &LiveRestoreOptions,
+        options: LiveRestoreOptions,
     ) -> Result<(RestoreCounts, LiveRestorePlan), CliError> {
         let progress = ProgressReporter::new(100);
-        let verb = if options.dry_run { "compared" } else { "restoring: handled" };
-        let mut counts = RestoreCounts::default();
-        let mut printed = Ok(());
-        let mut handled = 0_u64;
+        let (mut counts, mut compared, mut printed) = (RestoreCounts::default(), 0_u64, Ok(()));
         let on_key = |key: RestoredKey| {
-            handled += 1;
+            compared += 1;
             if !self.live.dry_run {
                 progress.show(
                     key.percent.into(),
-                    &format!("{verb} {}, {}% of the backup", text::counted(handled, "key"), key.percent),
+                    &format!("compared {}, {}% of the backup", text::counted(compared, "key"), key.percent),
                 );
             } else if printed.is_ok() {
                 progress.clear();
@@ -146,13 +140,9 @@ impl ClusterRestoreCommand {
             }
             counts.record(key);
         };
-        let result = client.admin().restore_live(from_start(file)?, options, on_key).await;
+        let plan = client.admin().plan_live_restore(from_start(file)?, options, on_key).await;
         progress.clear();
-        let plan = result.map_err(if options.dry_run {
-            TransferFailure::Comparison
-        } else {
-            TransferFailure::LiveRestore
-        })?;
+        let plan = plan.map_err(TransferFailure::Comparison)?;
         printed.map(|()| (counts, plan))
     }
 
@@ -166,7 +156,7 @@ impl ClusterRestoreCommand {
         }
         if counts.unplanned > 0 {
             output::print_stderr(&format!(
-                "warning: the restore has left {} that changed after the comparison; repeat the command to compare again",
+                "warning: the restore has left {} that an application created after the comparison; repeat the command to compare again",
                 text::counted(counts.unplanned, "key")
             ));
         }
@@ -178,6 +168,27 @@ impl ClusterRestoreCommand {
             None => Ok(Exit::Success),
         }
     }
+}
+
+/// Makes the changes of `plan`, and returns the `planned` counts with the outcomes of those changes.
+async fn apply(
+    client: &Client,
+    file: &File,
+    plan: &LiveRestorePlan,
+    planned: RestoreCounts,
+) -> Result<RestoreCounts, CliError> {
+    let total = planned.created + planned.replaced;
+    let progress = ProgressReporter::new(total);
+    let (mut counts, mut handled) = (RestoreCounts { created: 0, replaced: 0, ..planned }, 0);
+    let on_key = |key| {
+        handled += 1;
+        progress.show(handled, &format!("restoring: handled {handled} of {total} keys"));
+        counts.record(key);
+    };
+    let result = client.admin().restore_live(from_start(file)?, plan, on_key).await;
+    progress.clear();
+    result.map_err(TransferFailure::LiveRestore)?;
+    Ok(counts)
 }
 
 impl RestoreCounts {

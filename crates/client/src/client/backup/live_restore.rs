@@ -5,7 +5,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 use chinwag_protocol::auth::AnnouncedChange;
-use chinwag_protocol::bulk::{BulkRequest, BulkResponse, DecodedKey, ExportedKey};
+use chinwag_protocol::bulk::{BulkRequest, BulkResponse, DecodedKey, ExportedKey, SavedValue};
 use chinwag_protocol::wire::{ErrorCode, Response};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -13,11 +13,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::file::BackupItem;
 use super::{ClusterBackupReader, TransferError};
 use crate::client::batch::BATCH_CONCURRENCY;
-use crate::client::replace::KeyReplacer;
+use crate::client::replace::{CurrentValue, KeyReplacer};
 use crate::client::unexpected_response;
-use crate::{AdminClient, RequestError};
+use crate::{AdminClient, Client, RequestError};
 
-/// The options of [`AdminClient::restore_live`].
+/// The options of [`AdminClient::plan_live_restore`].
 #[derive(Debug, Clone, Default)]
 pub struct LiveRestoreOptions {
     /// The name of the bucket in the backup.
@@ -28,25 +28,35 @@ pub struct LiveRestoreOptions {
     pub prefix: Bytes,
     /// If true, a key whose value or expiry time differs from the backup's is replaced. By default, only absent keys are restored.
     pub replace: bool,
-    /// If true, the keys are only compared, and each outcome says what a restore would do.
-    pub dry_run: bool,
-    /// The result of a dry run with the same backup and options. The restore then makes no change that the dry run has not announced.
-    /// By default, the restore decides on each key when it reads that key.
-    pub plan: Option<LiveRestorePlan>,
 }
 
-/// The keys that a restore has created or replaced, or that a dry run would. A plan takes about 20 bytes for each such key.
-#[derive(Debug, Clone, Default)]
+/// The changes that a restore would make, which [`AdminClient::restore_live`] applies. A plan takes about 20 bytes for each change.
+#[derive(Debug, Clone)]
 pub struct LiveRestorePlan {
-    /// The position of each key among the selected keys of the backup, and whether the key had a value.
+    options: LiveRestoreOptions,
+    /// The position of each key to write among the selected keys of the backup, and whether the key had a value.
     changes: BTreeMap<u64, bool>,
 }
 
-impl LiveRestorePlan {
-    /// Returns true if the plan covers a write of the key at `position`, which `exists` now or is absent.
-    fn allows(&self, position: u64, exists: bool) -> bool {
-        self.changes.get(&position).is_some_and(|&existed| existed || !exists)
-    }
+/// A key of the backup, as the target bucket would store it.
+struct SavedKey {
+    key: Bytes,
+    /// The position of the key among the selected keys of the backup.
+    position: u64,
+    decoded: DecodedKey,
+    idempotency_key: u64,
+    percent: u32,
+}
+
+/// The keys of a backup that [`LiveRestoreOptions`] select, and the bucket that receives them.
+struct SelectedKeys<'a, R> {
+    admin: AdminClient<'a>,
+    backup: ClusterBackupReader<R>,
+    options: &'a LiveRestoreOptions,
+    /// The index of the bucket in the backup.
+    bucket: usize,
+    next_position: u64,
+    percent: u32,
 }
 
 /// The effect of a restore on one key of the backup.
@@ -60,7 +70,7 @@ pub enum RestoreOutcome {
     Equal,
     /// The key keeps another value, because [`LiveRestoreOptions::replace`] is false.
     Different,
-    /// The key has changed since the dry run of [`LiveRestoreOptions::plan`], and keeps that change.
+    /// The key was absent when the [plan](LiveRestorePlan) was made, and keeps the value that it has got since.
     Unplanned,
     /// The backup's value has expired, or is a register that expires.
     Expired,
@@ -81,132 +91,194 @@ pub struct RestoredKey {
 }
 
 impl AdminClient<'_> {
-    /// Restores the keys of one bucket of `backup` into a bucket that is in use, and calls `on_key` for each of them. Keys that the
-    /// backup lacks are left alone. The contact node's audit log records a restore that is not a dry run. The reads of the backup block
-    /// the task. Returns the changes, to which a later call can be [limited](LiveRestoreOptions::plan).
+    /// Compares the keys of one bucket of `backup` with a bucket that is in use, and changes nothing. Calls `on_key` with the effect
+    /// that a restore would have on each key. Each key is read with a strict quorum. The reads of the backup block the task.
     ///
-    /// Each key is read with a strict quorum, and gets the backup's value through an ordinary strict write that is based on that read.
-    /// The value therefore wins over an earlier delete, and watches deliver it. A concurrent write becomes a sibling in a bucket
+    /// # Errors
+    /// See [`TransferError`]. The cluster needs version 0.5.
+    pub async fn plan_live_restore<R: Read>(
+        self,
+        backup: ClusterBackupReader<R>,
+        options: LiveRestoreOptions,
+        mut on_key: impl FnMut(RestoredKey),
+    ) -> Result<LiveRestorePlan, TransferError> {
+        let (mut selected, replacer) = SelectedKeys::open(self, backup, &options).await?;
+        let (replacer, replace) = (&replacer, options.replace);
+        let plan_key = |SavedKey { key, position, decoded, percent, .. }| async move {
+            let (outcome, _) = compare(replacer, &key, decoded, replace).await?;
+            Ok::<_, RequestError>((position, RestoredKey { key, outcome, percent }))
+        };
+        let mut changes = BTreeMap::new();
+        while let Some(keys) = selected.next_chunk(|_| true).await? {
+            let mut planned = stream::iter(keys).map(plan_key).buffer_unordered(BATCH_CONCURRENCY);
+            while let Some((position, key)) = planned.try_next().await? {
+                if matches!(key.outcome, RestoreOutcome::Created | RestoreOutcome::Replaced) {
+                    changes.insert(position, key.outcome == RestoreOutcome::Replaced);
+                }
+                on_key(key);
+            }
+        }
+        Ok(LiveRestorePlan { options, changes })
+    }
+
+    /// Makes the changes of `plan`, and calls `on_key` for each key that the plan creates or replaces. `backup` must be the backup from
+    /// which the plan was [made](Self::plan_live_restore). The contact node's audit log records the restore.
+    ///
+    /// Each key is read again with a strict quorum, and gets the backup's value through an ordinary strict write that is based on that
+    /// read. The value therefore wins over an earlier delete, and watches deliver it. A concurrent write becomes a sibling in a bucket
     /// with siblings, and keeps a register from being restored. In a last-writer-wins or typed bucket, the restore can replace that write.
-    ///
-    /// A corrupt part of the backup is found only when it is read, so [verify](ClusterBackupReader::verify) the backup first.
     ///
     /// # Errors
     /// See [`TransferError`]. After [`TransferError::Request`] or [`TransferError::File`], some keys may have been restored. A
-    /// repetition changes no key that already has the backup's value. The cluster needs version 0.5.
+    /// repetition changes no key that already has the backup's value.
     ///
     /// # Examples
     /// ```no_run
     /// # use chinwag_client::backup::{ClusterBackupReader, LiveRestoreOptions};
     /// # async fn example(client: chinwag_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let backup = ClusterBackupReader::new(std::fs::File::open("cluster.backup")?)?;
+    /// let file = std::fs::read("cluster.backup")?;
+    /// let backup = || ClusterBackupReader::new(&file[..]);
     /// let options = LiveRestoreOptions { bucket: "carts".into(), prefix: "eu/".into(), ..Default::default() };
-    /// client.admin().restore_live(backup, &options, |key| println!("{key:?}")).await?;
+    /// let plan = client.admin().plan_live_restore(backup()?, options, |key| println!("{key:?}")).await?;
+    /// client.admin().restore_live(backup()?, &plan, |_| ()).await?;
     /// # Ok(())
     /// # }
     /// ```
     pub async fn restore_live<R: Read>(
         self,
-        mut backup: ClusterBackupReader<R>,
-        options: &LiveRestoreOptions,
+        backup: ClusterBackupReader<R>,
+        LiveRestorePlan { options, changes }: &LiveRestorePlan,
         mut on_key: impl FnMut(RestoredKey),
-    ) -> Result<LiveRestorePlan, TransferError> {
-        let source = &backup.header().catalog;
-        let partitions = source.parameters.partitions.count();
-        let index = source.buckets.iter().position(|bucket| bucket.name == options.bucket);
-        let index = index.ok_or_else(|| TransferError::NotInBackup(options.bucket.clone()))?;
-        let required = source.buckets[index].kind;
-        let target = options.into.as_ref().unwrap_or(&options.bucket);
-        let replacer = KeyReplacer::new(&self.client.bucket(target)).await?;
+    ) -> Result<(), TransferError> {
+        let (mut selected, replacer) = SelectedKeys::open(self, backup, options).await?;
+        let change =
+            if options.replace { AnnouncedChange::RestoreReplacing } else { AnnouncedChange::RestoreAbsent };
+        replacer.announce(change, &options.prefix).await?;
+        let restore = |saved: SavedKey| restore_key(&replacer, changes[&saved.position], saved);
+        while let Some(keys) = selected.next_chunk(|position| changes.contains_key(&position)).await? {
+            let mut restored = stream::iter(keys).map(restore).buffer_unordered(BATCH_CONCURRENCY);
+            while let Some(key) = restored.try_next().await? {
+                on_key(key);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl LiveRestoreOptions {
+    fn target(&self) -> &String {
+        self.into.as_ref().unwrap_or(&self.bucket)
+    }
+}
+
+impl<'a, R: Read> SelectedKeys<'a, R> {
+    /// Checks that the target bucket can receive the keys.
+    async fn open(
+        admin: AdminClient<'a>,
+        backup: ClusterBackupReader<R>,
+        options: &'a LiveRestoreOptions,
+    ) -> Result<(Self, KeyReplacer), TransferError> {
+        let (buckets, target) = (&backup.header().catalog.buckets, options.target());
+        let bucket = buckets.iter().position(|bucket| bucket.name == options.bucket);
+        let bucket = bucket.ok_or_else(|| TransferError::NotInBackup(options.bucket.clone()))?;
+        let required = buckets[bucket].kind;
+        let replacer = KeyReplacer::new(&admin.client.bucket(target)).await?;
         if replacer.kind != required {
             return Err(TransferError::WrongKind { name: target.clone(), found: replacer.kind, required });
         }
         // The cluster's version and the permission are checked even if the backup has no key to restore.
-        self.decode(target, Vec::new()).await?;
-        if !options.dry_run {
-            let change = if options.replace {
-                AnnouncedChange::RestoreReplacing
-            } else {
-                AnnouncedChange::RestoreAbsent
-            };
-            replacer.announce(change, &options.prefix).await?;
-        }
-        let (mut percent, mut positions, mut plan) = (0, 0.., LiveRestorePlan::default());
-        while let BackupItem::Keys(mut chunk) = backup.next_item()? {
-            chunk.keys.retain(|exported| exported.has_value() && exported.key.starts_with(&options.prefix));
-            if chunk.bucket != index || chunk.keys.is_empty() {
+        decode(admin.client, target, Vec::new()).await?;
+        Ok((Self { admin, backup, options, bucket, next_position: 0, percent: 0 }, replacer))
+    }
+
+    /// Returns the next keys at the positions that `is_wanted` accepts, or `None` at the end of the backup.
+    async fn next_chunk(
+        &mut self,
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> Result<Option<Vec<SavedKey>>, TransferError> {
+        while let BackupItem::Keys(mut chunk) = self.backup.next_item()? {
+            if chunk.bucket != self.bucket {
+                continue;
+            }
+            chunk
+                .keys
+                .retain(|exported| exported.has_value() && exported.key.starts_with(&self.options.prefix));
+            let positions = self.next_position..;
+            self.next_position += chunk.keys.len() as u64;
+            let wanted = positions.zip(chunk.keys).filter(|&(position, _)| is_wanted(position));
+            let (names, keys): (Vec<_>, Vec<_>) =
+                wanted.map(|(position, exported)| ((position, exported.key.clone()), exported)).unzip();
+            if keys.is_empty() {
                 continue;
             }
             // The pages of a few neighboring partitions are interleaved.
-            percent = (100 * u32::from(chunk.partition) / partitions).max(percent);
-            let keys = Vec::from_iter(chunk.keys.iter().map(|exported| exported.key.clone()));
-            let (nonce, decoded) = self.decode(target, chunk.keys).await?;
-            let restore = |((key, decoded), position): ((Bytes, _), u64)| {
-                let replacer = &replacer;
-                async move {
-                    let outcome = restore_key(replacer, options, (&key, position), decoded, nonce).await?;
-                    Ok::<_, RequestError>((position, RestoredKey { key, outcome, percent }))
-                }
-            };
-            let keys = keys.into_iter().zip(decoded).zip(&mut positions);
-            let mut restored = stream::iter(keys).map(restore).buffer_unordered(BATCH_CONCURRENCY);
-            while let Some((position, key)) = restored.try_next().await? {
-                if matches!(key.outcome, RestoreOutcome::Created | RestoreOutcome::Replaced) {
-                    plan.changes.insert(position, key.outcome == RestoreOutcome::Replaced);
-                }
-                on_key(key);
-            }
+            let partitions = self.backup.header().catalog.parameters.partitions.count();
+            self.percent = self.percent.max(100 * u32::from(chunk.partition) / partitions);
+            let (nonce, decoded) = decode(self.admin.client, self.options.target(), keys).await?;
+            let saved = names.into_iter().zip(decoded).map(|((position, key), decoded)| {
+                let idempotency_key = xxh3_64_with_seed(&key, nonce);
+                SavedKey { key, position, decoded, idempotency_key, percent: self.percent }
+            });
+            return Ok(Some(saved.collect()));
         }
-        Ok(plan)
-    }
-
-    /// Returns a random number, and the value of each of `keys`.
-    async fn decode(
-        self,
-        bucket: &str,
-        keys: Vec<ExportedKey>,
-    ) -> Result<(u64, Vec<DecodedKey>), RequestError> {
-        let count = keys.len();
-        match self
-            .client
-            .send_bulk(BulkRequest::Decode { bucket: bucket.to_owned(), keys }, self.client.timeout)
-            .await?
-        {
-            Response::Bulk(BulkResponse::Decoded { nonce, keys }) if keys.len() == count => Ok((nonce, keys)),
-            other => Err(unexpected_response(other)),
-        }
+        Ok(None)
     }
 }
 
-async fn restore_key(
+/// Returns a random number, and the value of each of `keys`.
+async fn decode(
+    client: &Client,
+    bucket: &str,
+    keys: Vec<ExportedKey>,
+) -> Result<(u64, Vec<DecodedKey>), RequestError> {
+    let count = keys.len();
+    match client.send_bulk(BulkRequest::Decode { bucket: bucket.to_owned(), keys }, client.timeout).await? {
+        Response::Bulk(BulkResponse::Decoded { nonce, keys }) if keys.len() == count => Ok((nonce, keys)),
+        other => Err(unexpected_response(other)),
+    }
+}
+
+/// Reads `key`, and returns the effect that a restore would have. If that effect needs a write, also returns the current and the new value.
+async fn compare(
     replacer: &KeyReplacer,
-    options: &LiveRestoreOptions,
-    (key, position): (&Bytes, u64),
+    key: &Bytes,
     decoded: DecodedKey,
-    nonce: u64,
-) -> Result<RestoreOutcome, RequestError> {
+    replace: bool,
+) -> Result<(RestoreOutcome, Option<(CurrentValue, SavedValue)>), RequestError> {
     let (saved, rejection) = match decoded {
         DecodedKey::Value(saved) => (saved, None),
         DecodedKey::Rejected(saved, reason) => (saved, Some(reason)),
-        DecodedKey::Skipped => return Ok(RestoreOutcome::Expired),
+        DecodedKey::Skipped => return Ok((RestoreOutcome::Expired, None)),
     };
     let current = replacer.read(key).await?;
-    let outcome = match current.exists() {
-        true if current.equals(&saved) => return Ok(RestoreOutcome::Equal),
-        true if !options.replace => return Ok(RestoreOutcome::Different),
-        true => RestoreOutcome::Replaced,
-        false => RestoreOutcome::Created,
+    Ok(match (current.exists(), rejection) {
+        (true, _) if current.equals(&saved) => (RestoreOutcome::Equal, None),
+        (true, _) if !replace => (RestoreOutcome::Different, None),
+        (_, Some(reason)) => (RestoreOutcome::Failed(reason), None),
+        (true, None) => (RestoreOutcome::Replaced, Some((current, saved))),
+        (false, None) => (RestoreOutcome::Created, Some((current, saved))),
+    })
+}
+
+/// Restores one key of a plan. Only a key that `existed` when the plan was made may be replaced.
+async fn restore_key(
+    replacer: &KeyReplacer,
+    existed: bool,
+    SavedKey { key, decoded, idempotency_key, percent, .. }: SavedKey,
+) -> Result<RestoredKey, RequestError> {
+    let outcome = match compare(replacer, &key, decoded, existed).await? {
+        (RestoreOutcome::Different, _) => RestoreOutcome::Unplanned,
+        (outcome, None) => outcome,
+        (outcome, Some((current, saved))) => {
+            match replacer.write(&key, &current, Some(saved), idempotency_key).await {
+                Ok(true) => outcome,
+                Ok(false) => {
+                    RestoreOutcome::Failed("another client changed the register meanwhile".to_owned())
+                }
+                Err(error) if error.code() == ErrorCode::Invalid => RestoreOutcome::Failed(error.message()),
+                Err(error) => return Err(error),
+            }
+        }
     };
-    if options.dry_run || rejection.is_some() {
-        return Ok(rejection.map_or(outcome, RestoreOutcome::Failed));
-    }
-    if options.plan.as_ref().is_some_and(|plan| !plan.allows(position, current.exists())) {
-        return Ok(RestoreOutcome::Unplanned);
-    }
-    match replacer.write(key, &current, Some(saved), xxh3_64_with_seed(key, nonce)).await {
-        Ok(true) => Ok(outcome),
-        Ok(false) => Ok(RestoreOutcome::Failed("another client changed the register meanwhile".to_owned())),
-        Err(error) if error.code() == ErrorCode::Invalid => Ok(RestoreOutcome::Failed(error.message())),
-        Err(error) => Err(error),
-    }
+    Ok(RestoredKey { key, outcome, percent })
 }

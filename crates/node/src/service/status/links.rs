@@ -6,8 +6,6 @@ use std::time::Duration;
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::{ClusterLinks, LinkState, LinkStatus};
 use chinwag_safety::without_rule;
-use futures_util::future::join_all;
-use tokio::time::timeout;
 
 use super::{NodeService, StatusSnapshot};
 use crate::cluster::links::{LinkCheck, LinkReport};
@@ -52,15 +50,10 @@ impl NodeService {
         ClusterLinks { links: members().map(|from| (view.name(from), row(from))).collect() }
     }
 
-    pub(super) async fn collect_links(&self, nodes: BTreeSet<NodeId>, check: LinkCheck) -> LinkReports {
+    pub(super) async fn collect_links(&self, nodes: Vec<NodeId>, check: LinkCheck) -> LinkReports {
         let check = if nodes.len() <= ALWAYS_PROBED_NODES_MAX { LinkCheck::Probe } else { check };
-        let requests = nodes.iter().map(|&node| async move {
-            if node == self.peers.me {
-                return Some((node, self.peers.report_links(check).await));
-            }
-            Some((node, timeout(REPORT_TIMEOUT, self.peers.links_of(node, check)).await.ok()?.ok()?))
-        });
-        LinkReports { check, reports: join_all(requests).await.into_iter().flatten().collect() }
+        let (own, fetch) = (self.peers.report_links(check), |node| self.peers.links_of(node, check));
+        LinkReports { check, reports: self.collect_reports(nodes, REPORT_TIMEOUT, own, fetch).await }
     }
 }
 

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings, ReadRepair};
 use chinwag_client::backup::RestoreOutcome::{
     self, Created, Different, Equal, Expired, Failed, Replaced, Unplanned,
 };
-use chinwag_client::backup::{ClusterBackupReader, LiveRestoreOptions, TransferError};
+use chinwag_client::backup::{
+    ClusterBackupReader, LiveRestoreOptions, LiveRestorePlan, RestoredKey, TransferError,
+};
 use chinwag_client::typed::Expiry;
 use chinwag_client::{Client, Consistency, ErasureError, KeySelector};
 use chinwag_node::Config;
@@ -33,17 +36,28 @@ fn replacing(bucket: &str) -> LiveRestoreOptions {
     LiveRestoreOptions { bucket: bucket.to_owned(), replace: true, ..LiveRestoreOptions::default() }
 }
 
+/// Returns the plan, and its outcomes in the order of the keys.
+async fn plan(
+    client: &Client,
+    file: &[u8],
+    options: &LiveRestoreOptions,
+) -> Result<(LiveRestorePlan, BTreeMap<Bytes, RestoreOutcome>), TransferError> {
+    let mut outcomes = BTreeMap::new();
+    let on_key = |it: RestoredKey| _ = outcomes.insert(it.key, it.outcome);
+    let plan =
+        client.admin().plan_live_restore(ClusterBackupReader::new(file)?, options.clone(), on_key).await?;
+    Ok((plan, outcomes))
+}
+
 /// Returns the outcomes in the order of the keys.
 async fn restore(
     client: &Client,
     file: &[u8],
     options: &LiveRestoreOptions,
 ) -> Result<Vec<RestoreOutcome>, TransferError> {
-    let mut outcomes = BTreeMap::new();
-    client
-        .admin()
-        .restore_live(ClusterBackupReader::new(file)?, options, |it| _ = outcomes.insert(it.key, it.outcome))
-        .await?;
+    let (plan, mut outcomes) = plan(client, file, options).await?;
+    let on_key = |it: RestoredKey| _ = outcomes.insert(it.key, it.outcome);
+    client.admin().restore_live(ClusterBackupReader::new(file)?, &plan, on_key).await?;
     Ok(outcomes.into_values().collect())
 }
 
@@ -102,9 +116,13 @@ async fn restore_changes_only_the_chosen_keys_of_each_kind_of_bucket() {
             (true, false, [Equal, Equal, Expired, Replaced], ["old", "old", "", "new", "old", ""]),
             (true, false, [Equal, Equal, Expired, Equal], ["old", "old", "", "new", "old", ""]),
         ] {
-            let options =
-                LiveRestoreOptions { prefix: "a/".into(), replace, dry_run, ..replacing(kind.name()) };
-            assert_eq!(restore(client, file, &options).await.unwrap(), outcomes, "{options:?}");
+            let options = LiveRestoreOptions { prefix: "a/".into(), replace, ..replacing(kind.name()) };
+            let found = if dry_run {
+                plan(client, file, &options).await.unwrap().1.into_values().collect()
+            } else {
+                restore(client, file, &options).await.unwrap()
+            };
+            assert_eq!(found, outcomes, "{options:?}");
             for (key, expected) in keys.into_iter().zip(contents) {
                 assert_eq!(read(client, kind, key).await, expected, "{key} after {options:?}");
             }
@@ -189,9 +207,8 @@ async fn lease_is_not_restored_and_a_bucket_of_another_kind_is_rejected() {
     assert!(matches!(restore(client, file, &replacing("other")).await, Err(TransferError::NotInBackup(_))));
 }
 
-/// The clock of `b` is ahead, and `a` has missed the delete that `b` has coordinated.
 #[tokio::test(start_paused = true)]
-async fn restore_makes_no_change_that_its_dry_run_has_not_announced() {
+async fn restore_makes_no_change_that_its_plan_has_not_announced() {
     let cluster = start().await;
     let kind = BucketKind::Lww;
     let client = &cluster.create(kind.name(), kind, None).await;
@@ -202,20 +219,20 @@ async fn restore_makes_no_change_that_its_dry_run_has_not_announced() {
     let file = &back_up(client).await;
     delete(client, keys[0]).await;
     client.put(keys[3], "bad").await.unwrap();
-    let dry_run = LiveRestoreOptions { dry_run: true, ..replacing(kind.name()) };
-    let backup = ClusterBackupReader::new(&file[..]).unwrap();
-    let plan = client.admin().restore_live(backup, &dry_run, |_| ()).await.unwrap();
+    let (plan, _) = plan(client, file, &replacing(kind.name())).await.unwrap();
 
     client.put(keys[0], "new").await.unwrap();
     delete(client, keys[1]).await;
     client.put(keys[2], "new").await.unwrap();
-    let options = LiveRestoreOptions { plan: Some(plan), ..replacing(kind.name()) };
-    assert_eq!(restore(client, file, &options).await.unwrap(), [Unplanned, Unplanned, Unplanned, Replaced]);
+    let (backup, mut outcomes) = (ClusterBackupReader::new(&file[..]).unwrap(), BTreeMap::new());
+    client.admin().restore_live(backup, &plan, |it| _ = outcomes.insert(it.key, it.outcome)).await.unwrap();
+    assert_eq!(outcomes, [(keys[0].into(), Unplanned), (keys[3].into(), Replaced)].into());
     for (key, expected) in keys.into_iter().zip(["new", "", "new", "old"]) {
         assert_eq!(read(client, kind, key).await, expected, "{key}");
     }
 }
 
+/// The clock of `b` is ahead, and `a` has missed the delete that `b` has coordinated.
 #[tokio::test(start_paused = true)]
 async fn restored_value_wins_over_a_delete_with_a_later_timestamp() {
     let mut cluster = RestartableCluster::start(&["a", "b", "c"], |config| {

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::backup::{ClusterBackupReader, LiveRestoreOptions, RestoreOutcome, TransferError};
+use chinwag_client::backup::{
+    ClusterBackupReader, LiveRestoreOptions, RestoreOutcome, RestoredKey, TransferError,
+};
 use chinwag_client::{Client, Consistency};
 use futures_util::future::join;
 
@@ -101,10 +103,10 @@ pub(super) async fn undo_mistake(case: &mut Case<'_>) -> CaseResult {
     };
     let restore = async |client: Client| {
         let mut outcomes = Vec::new();
-        client
-            .admin()
-            .restore_live(ClusterBackupReader::new(&file[..])?, &options, |key| outcomes.push(key.outcome))
-            .await?;
+        let backup = || ClusterBackupReader::new(&file[..]);
+        let on_key = |key: RestoredKey| outcomes.push(key.outcome);
+        let plan = client.admin().plan_live_restore(backup()?, options.clone(), on_key).await?;
+        client.admin().restore_live(backup()?, &plan, |_| ()).await?;
         Ok::<_, TransferError>(outcomes)
     };
     let write = async |client: Client| {
