@@ -77,7 +77,7 @@ pub(crate) struct GatewayCommand {
     )]
     resp_advertise: Option<HostPort>,
 
-    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 20000]
+    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 24000]
     ///
     /// The value cannot exceed half of the open-file limit. One client address can use about half of the
     /// connections. Health checks and metrics are served even at the limit.

@@ -119,7 +119,7 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_HTTP_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     #[arg(help_heading = "Network", hide_short_help = true)]
     http_allow_origin: Vec<Origin>,
-    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 20000]
+    /// Maximum number of HTTP and Redis connections [default: half of the open-file limit, at most 24000]
     ///
     /// The value cannot exceed half of the open-file limit. One client address can use about half of the
     /// connections. Health checks and metrics are served even at the limit.

@@ -31,7 +31,7 @@ use crate::cli::output;
 ///
 /// Exits with 0 if all checks completed without finding an anomaly, 5 if an anomaly was found, and 2 if the
 /// file is unreadable or malformed. Exits with 4 if no anomaly was found but a check was inconclusive; the
-/// last line of output names that check.
+/// first line of output names that check.
 #[derive(Debug, Args)]
 #[command(after_long_help = "Examples:
   # Check the latest run
