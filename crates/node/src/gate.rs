@@ -40,7 +40,7 @@ use crate::config::NodeLimits;
 use crate::context::TaskGroup;
 use crate::counters::Counter;
 use crate::environment::SimulatedProcessor;
-use crate::reply::{ClientReply, ReplyHandle};
+use crate::reply::{ClientReply, RepeatableRead, ReplyHandle};
 
 /// The most bytes of one client's requests that QUIC buffers until the node reads them.
 pub(crate) const CLIENT_WINDOW_BYTES: u32 = 256 << 10;
@@ -109,6 +109,8 @@ pub(crate) struct Ticket {
     pub(crate) deadline: Deadline,
     /// The memory of the request, which passes to the response.
     pub(crate) memory: Option<MemoryCharge>,
+    /// The request, if it starts again when its result does not fit in memory.
+    pub(crate) read: Option<Box<RepeatableRead>>,
     _in_flight: TaskTrackerToken,
 }
 
@@ -234,7 +236,7 @@ impl Gate {
     }
 
     pub(crate) fn ticket(&self, deadline: Deadline, memory: Option<MemoryCharge>) -> Ticket {
-        Ticket { deadline, memory, _in_flight: self.in_flight.token() }
+        Ticket { deadline, memory, read: None, _in_flight: self.in_flight.token() }
     }
 
     /// Queues `request`, which any thread may do. The caller must then [wake](Self::wake) the gate.

@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{EnqueueError, FrameAdmission, FrameSender, QueuedFrames, SMALL_BYTES_MAX};
 use chinwag_protocol::listing::PollRequest;
 use chinwag_protocol::memory::{MemoryAccount, MemoryCharge};
-use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_protocol::wire::{ErrorResponse, Request, Response};
 use chinwag_topology::ClusterVersion;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -20,17 +19,33 @@ use tokio::time::sleep;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
-use crate::gate::{Deadline, Gate, Ticket, memory_for};
+use crate::gate::{Deadline, Gate, Ticket, memory_for, shutting_down};
 
 /// The number of a stream's request permits that deliberately delayed responses may never use.
 const RESERVED_PERMITS: usize = 128;
 /// The memory of a waiting watch, besides that of any request.
 const WAITING_WATCH_BYTES: usize = 5 << 10;
 
-/// Starts a client's read again, after its response did not fit in the connection's memory.
+/// Starts a client's read again, after its result did not fit in the connection's memory.
 pub(crate) trait ReadRepeater: Send + Sync {
-    /// Executes the encoded request `read` once there is memory for a response of `length` bytes, or rejects it.
-    fn repeat_read(self: Arc<Self>, read: Bytes, length: usize, reply: ReplyHandle);
+    /// Executes `read` once there is memory for a response of `length` bytes, or rejects it.
+    fn repeat_read(self: Arc<Self>, read: Request, length: usize, reply: ClientReply);
+}
+
+/// A client's request that changes nothing, and can therefore start again.
+#[derive(Debug)]
+pub(crate) struct RepeatableRead {
+    request: Request,
+    repeater: Weak<dyn ReadRepeater>,
+}
+
+impl RepeatableRead {
+    /// Returns `None` if `request` is not a read.
+    pub(crate) fn new(request: &Request, repeater: &Arc<impl ReadRepeater + 'static>) -> Option<Box<Self>> {
+        request
+            .is_read()
+            .then(|| Self { request: request.clone(), repeater: Arc::downgrade(repeater) as _ }.into())
+    }
 }
 
 /// A response to a peer, whose form can depend on that peer's release.
@@ -50,7 +65,6 @@ pub(crate) struct ResponseStream {
     pub(crate) gate: Arc<Gate>,
     /// Tracks the writes that are in flight without one of the stream's permits.
     pub(crate) forwarded_puts: TaskTracker,
-    pub(crate) repeater: Weak<dyn ReadRepeater>,
     pub(crate) queues: Arc<QueueHighWaterMarks>,
     /// Counts the connections that are closed for protocol errors.
     pub(crate) rejections: Arc<RejectionCounters>,
@@ -121,8 +135,6 @@ pub(crate) struct ReplyHandle {
     /// One of the stream's request permits.
     permit: Option<OwnedSemaphorePermit>,
     forwarded_put: Option<TaskTrackerToken>,
-    /// The encoded request, if it is a client's request that changes nothing.
-    pub(crate) read: Option<Bytes>,
 }
 
 impl ReplyHandle {
@@ -135,10 +147,10 @@ impl ReplyHandle {
     /// response does not fit in memory now.
     fn send_to_client(mut self, response: &Response) -> bool {
         let mut memory = self.ticket.memory.take().unwrap_or_else(|| self.stream.memory.charge(0));
-        let mut needed = 0;
+        let (is_read, mut needed) = (self.ticket.read.is_some(), 0);
         let pushed = self.stream.push(self.call, response, |length, _| {
             needed = length;
-            let fits = if self.read.is_some() { memory.try_set(length) } else { memory.try_overdraw(length) };
+            let fits = if is_read { memory.try_set(length) } else { memory.try_overdraw(length) };
             if fits { Ok(Some(memory)) } else { Err(EnqueueError::Full) }
         });
         let error = match pushed {
@@ -146,15 +158,13 @@ impl ReplyHandle {
             Err(EnqueueError::TooLong) => {
                 ErrorResponse::internal("the response exceeds the message size limit")
             }
-            Err(EnqueueError::Full) => match self.read.clone().zip(self.stream.repeater.upgrade()) {
-                Some((read, repeater)) => {
-                    repeater.repeat_read(read, needed, self);
-                    return false;
-                }
-                None => ErrorResponse::unknown(
-                    "the node has served the request, but has no memory for the response",
-                ),
-            },
+            Err(EnqueueError::Full) if is_read => {
+                ClientReply::Stream(self).repeat_read(needed);
+                return false;
+            }
+            Err(EnqueueError::Full) => {
+                ErrorResponse::unknown("the node has served the request, but has no memory for the response")
+            }
         };
         self.stream.send_error(self.call, &Response::Error(error));
         true
@@ -227,7 +237,6 @@ impl<'a> ReplyBatch<'a> {
             ticket: self.stream.gate.ticket(deadline, memory),
             permit: Some(permit),
             forwarded_put: None,
-            read: None,
         }
     }
 }
@@ -259,6 +268,16 @@ impl ClientReply {
                 sender.send(response).ok();
                 true
             }
+        }
+    }
+
+    /// Releases the memory of a read, and starts that read again once there is memory for a response of `length` bytes.
+    pub(crate) fn repeat_read(mut self, length: usize) {
+        let ticket = self.ticket();
+        ticket.memory = None;
+        match ticket.read.as_ref().and_then(|read| Some((read.repeater.upgrade()?, read.request.clone()))) {
+            Some((repeater, read)) => repeater.repeat_read(read, length, self),
+            None => self.send(Err(shutting_down())),
         }
     }
 
@@ -309,12 +328,9 @@ impl ClientReply {
         }
     }
 
-    /// Returns the request's memory, unless it has been released.
-    pub(crate) const fn memory(&mut self) -> Option<&mut MemoryCharge> {
+    pub(crate) const fn ticket(&mut self) -> &mut Ticket {
         match self {
-            Self::Stream(ReplyHandle { ticket, .. }) | Self::InProcess { ticket, .. } => {
-                ticket.memory.as_mut()
-            }
+            Self::Stream(ReplyHandle { ticket, .. }) | Self::InProcess { ticket, .. } => ticket,
         }
     }
 

@@ -34,7 +34,6 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
-use chinwag_protocol::codec;
 use chinwag_protocol::frame::FrameReader;
 use chinwag_protocol::register::OperationId;
 use chinwag_protocol::wire::{
@@ -60,7 +59,7 @@ use crate::gate::{Deadline, Gate, QueuedRequest, Rejection, TimeSlice, memory_fo
 use crate::registers::{RegisterService, is_paxos_tag};
 use crate::repair::{RepairService, anti_entropy};
 use crate::replica::{Replica, ReplicaHandler};
-use crate::reply::{ClientReply, ReadRepeater, ReplyBatch, ReplyHandle, ResponseStream};
+use crate::reply::{ClientReply, ReadRepeater, ReplyBatch, ResponseStream};
 use crate::transport::endpoint::Endpoint;
 use crate::transport::gossip::DatagramCounters;
 use crate::transport::inbox::ReceivedRequest;
@@ -171,17 +170,20 @@ impl StreamService for NodeService {
 }
 
 impl ReadRepeater for NodeService {
-    fn repeat_read(self: Arc<Self>, read: Bytes, length: usize, mut reply: ReplyHandle) {
-        let Ok(request) = codec::decode(&read) else { return reply.close_for_protocol_error() };
+    fn repeat_read(self: Arc<Self>, read: Request, length: usize, mut reply: ClientReply) {
         self.context.tasks.clone().spawn(async move {
-            let max_wait = memory_deadline(&request, reply.ticket.deadline) - Instant::now();
-            let reserve = reply.stream.memory.reserve(memory_for(length), max_wait);
-            reply.ticket.memory = self.context.run_until_cancelled(reserve).await.flatten();
-            if reply.ticket.memory.is_some() {
-                self.handle_admitted_request(request, ClientReply::Stream(reply));
-            } else {
-                let error = self.listeners.gate.reject_for_memory();
-                self.reject_client_request(&request, ClientReply::Stream(reply), error);
+            let gate = &self.listeners.gate;
+            let account = match &reply {
+                ClientReply::Stream(reply) => &reply.stream.memory,
+                ClientReply::InProcess { .. } => &gate.in_process_memory,
+            };
+            let max_wait = memory_deadline(&read, reply.deadline()) - Instant::now();
+            match self.context.run_until_cancelled(account.reserve(memory_for(length), max_wait)).await {
+                Some(Some(memory)) => {
+                    reply.ticket().memory = Some(memory);
+                    self.handle_admitted_request(read, reply);
+                }
+                _ => self.reject_client_request(&read, reply, gate.reject_for_memory()),
             }
         });
     }

@@ -272,12 +272,6 @@ impl MemoryCharge {
         self.try_set(bytes) || self.set_if(bytes, |pool, _| pool.in_use < pool.capacity)
     }
 
-    /// Releases the charge, and [reserves](MemoryAccount::reserve) `bytes` instead. Returns false after `max_wait`.
-    pub async fn replace(&mut self, bytes: usize, max_wait: Duration) -> bool {
-        self.set(0);
-        self.account.reserve(bytes, max_wait).await.map(|reserved| self.merge(reserved)).is_some()
-    }
-
     /// Returns true if the charge is not small, and its account may not grow any further.
     pub fn is_at_limit(&self) -> bool {
         self.bytes > SMALL_BYTES && !self.account.0.pool.0.lock().allows(&self.account.0, 0, 1)

@@ -2,12 +2,10 @@
 //! the size of a value, and many gets may hold theirs while they wait for their quorums.
 
 use chinwag_protocol::frame::SMALL_BYTES_MAX;
-use chinwag_protocol::wire::ErrorResponse;
-use tokio::time::Instant;
 
 use super::Coordinator;
 use super::outcomes::Responder;
-use super::pending::{CoordinatedRequest, PendingGet, ReplicaResponse, RequestKind};
+use super::pending::ReplicaResponse;
 
 impl Coordinator {
     /// Charges the values in `response`. If they do not fit, the get is dropped with all its responses, and starts again
@@ -28,22 +26,8 @@ impl Coordinator {
             responder.read_memory().is_some_and(|memory| memory.bytes() < bytes && !memory.try_set(bytes))
         };
         let removed = self.pending.lock().remove_get_if(tag, lacks_memory);
-        let Some(CoordinatedRequest { location, deadline, kind: RequestKind::Get(get), .. }) = removed else {
-            return;
-        };
-        let PendingGet { client, session, .. } = get;
-        let Some((mut responder, this)) = client.responder.zip(self.this.upgrade()) else { return };
-        self.context.tasks.spawn(async move {
-            let Some(memory) = responder.read_memory() else { return };
-            let reserve = memory.replace(bytes, (deadline - Instant::now()) / 2);
-            if this.context.run_until_cancelled(reserve).await == Some(true) {
-                this.start_get(location, this.peers.view(), client.options, deadline, session, responder);
-            } else {
-                let error =
-                    ErrorResponse::overloaded("this client has reached its memory limit for large values")
-                        .with_hint("retry after a short delay, or send fewer requests at a time");
-                responder.reject(&this.outcomes, error);
-            }
-        });
+        if let Some(Responder::Get { reply, .. }) = removed {
+            reply.repeat_read(bytes);
+        }
     }
 }

@@ -142,7 +142,7 @@ impl Responder {
     /// Returns the memory of a client's get.
     pub(super) const fn read_memory(&mut self) -> Option<&mut MemoryCharge> {
         match self {
-            Self::Get { reply, .. } => reply.memory(),
+            Self::Get { reply, .. } => reply.ticket().memory.as_mut(),
             Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) => None,
         }
     }

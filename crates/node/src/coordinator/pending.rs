@@ -362,15 +362,13 @@ impl<A> PendingRequests<A> {
         self.limit_background_requests(context, actions);
     }
 
-    /// Removes and returns the get that `tag` belongs to, if its client waits and `condition` holds for that client.
-    pub(super) fn remove_get_if(
-        &mut self,
-        tag: u64,
-        condition: impl FnOnce(&mut A) -> bool,
-    ) -> Option<CoordinatedRequest<A>> {
+    /// Removes the get that `tag` belongs to, if its client waits and `condition` holds for that client. Returns the client.
+    pub(super) fn remove_get_if(&mut self, tag: u64, condition: impl FnOnce(&mut A) -> bool) -> Option<A> {
         let id = split_tag(tag).0;
         let RequestKind::Get(get) = &mut self.requests.get_mut(&id)?.request.kind else { return None };
-        if condition(get.client.responder.as_mut()?) { Some(self.remove(id)?.request) } else { None }
+        let responder = get.client.responder.take_if(condition)?;
+        self.remove(id);
+        Some(responder)
     }
 
     /// Times out the oldest background requests until the others fit in memory. A put then leaves a hint.

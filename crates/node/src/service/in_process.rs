@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::NodeService;
 use crate::gate::{Deadline, QueuedRequest, RequestGroup, shutting_down};
-use crate::reply::ClientReply;
+use crate::reply::{ClientReply, RepeatableRead};
 
 /// Passes requests to the node's gate. The clients account for the memory of their requests.
 #[derive(Debug)]
@@ -38,7 +38,8 @@ impl InProcessHandler {
         let gate = &listeners.gate;
         let (sender, receiver) = oneshot::channel();
         let deadline = Deadline::new(Instant::now(), request.timeout_ms());
-        let ticket = gate.ticket(deadline, Some(gate.in_process_memory.charge(0)));
+        let mut ticket = gate.ticket(deadline, Some(gate.in_process_memory.charge(0)));
+        ticket.read = RepeatableRead::new(&request, &self.service);
         let reply = ClientReply::InProcess { sender, ticket };
         let submitted = match group {
             _ if listeners.closing.is_cancelled() => {

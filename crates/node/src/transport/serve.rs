@@ -24,7 +24,7 @@ use tracing::Instrument;
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
 use crate::gate::{Deadline, Gate, TimeSlice};
-use crate::reply::{ClientReply, ReadRepeater, ReplyBatch, ResponseStream};
+use crate::reply::{ClientReply, ReadRepeater, RepeatableRead, ReplyBatch, ResponseStream};
 use crate::tracer::MessageTap;
 use crate::transport::endpoint::{Endpoint, apply_peer_limits};
 use crate::transport::inbox::{CLIENT_STALL_TIMEOUT, Inbox, ReceivedRequest};
@@ -242,7 +242,6 @@ async fn serve_stream<S: StreamService>(
         memory,
         gate: context.gate.clone(),
         forwarded_puts: TaskTracker::new(),
-        repeater: Arc::<S>::downgrade(&service),
         queues,
         rejections,
         last_response_bytes,
@@ -319,7 +318,7 @@ async fn read_requests<S: StreamService>(
             match requester {
                 Requester::Peer => service.dispatch_peer_batch(batch.drain(..), replies, &mut slice).await,
                 Requester::Client(principal) => {
-                    submit_client_requests(&**service, principal, batch.drain(..), replies, stalls).await
+                    submit_client_requests(service, principal, batch.drain(..), replies, stalls).await
                 }
             }
         };
@@ -338,7 +337,7 @@ async fn read_requests<S: StreamService>(
 /// Submits the authorized requests of a batch for which the node has memory, and rejects the others. Returns `None` if a
 /// request is malformed.
 async fn submit_client_requests(
-    service: &impl StreamService,
+    service: &Arc<impl StreamService>,
     principal: &Principal,
     batch: Drain<'_, ReceivedRequest>,
     mut replies: ReplyBatch<'_>,
@@ -359,7 +358,7 @@ async fn submit_client_requests(
         let mut reply = replies.defer(frame.call, deadline, memory);
         match admitted {
             Ok(()) => {
-                reply.read = request.is_read().then_some(frame.body);
+                reply.ticket.read = RepeatableRead::new(&request, service);
                 service.submit_client_request(request, ClientReply::Stream(reply));
             }
             Err(error) => service.reject_client_request(&request, ClientReply::Stream(reply), error),
