@@ -22,7 +22,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from figures import medians, report
+from figures import report
 from nodes import MIB, ScaleCluster
 from resp.servers import Connection
 
@@ -248,20 +248,6 @@ def draw_curves() -> None:
     figure.savefig("overload.svg", metadata={"Date": None, "Creator": None})
 
 
-def request_cost(options: argparse.Namespace, cleanup: ExitStack) -> None:
-    """Measures the nodes' CPU time for gets and puts of data in memory, with 1 and with 64 in flight."""
-    cluster = ScaleCluster(options.binary, cleanup)
-
-    def cpu_us(in_flight: int) -> float:
-        before = cluster.cpu_seconds()
-        succeeded = bench(cluster, f"--clients {in_flight}", seconds=4)["succeeded"]
-        return (cluster.cpu_seconds() - before) / succeeded * 1e6
-
-    one, many = medians(lambda: cpu_us(1), lambda: cpu_us(64))
-    report("CPU time of a request with 1 in flight, to 64 in flight", one, many, "µs", None)
-    report("CPU time of a request with 64 in flight, to 1 in flight", many, one, "µs", None)
-
-
 def resend(options: argparse.Namespace, cleanup: ExitStack) -> None:
     """Lets 90 Redis connections pipeline 100 increments and resend at once, to nodes that have a tenth of a core each."""
     cluster = ScaleCluster(options.binary, cleanup)
@@ -423,4 +409,4 @@ def many_watches(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("the node's CPU time, to the time", node.cpu_seconds() - cpu_before, time.monotonic() - began, "s", None)
 
 
-PARTS = [sweep, request_cost, resend, short_timeouts, hot_key, large_hash, busy_thread, hasty_client, many_watches]
+PARTS = [sweep, resend, short_timeouts, hot_key, large_hash, busy_thread, hasty_client, many_watches]

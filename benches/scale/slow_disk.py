@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import itertools
 import os
+import queue
 import random
 import resource
 import signal
@@ -28,6 +29,8 @@ CACHED_KEYS = 100
 VALUE_BYTES = 1000
 # The duration of one measurement.
 SECONDS = 3
+# Enough for 1,000 gets per second, each of which takes up to 100 ms.
+PROBE_CONNECTIONS = 100
 
 
 class SlowDiskCluster(ScaleCluster):
@@ -91,19 +94,25 @@ def connect(port: int, level: str = "quorum") -> Connection:
 
 
 def get_p99_ms(port: int, keys: int = CACHED_KEYS, rate: int = 1000) -> float:
-    """Sends gets at a fixed rate. A get that an earlier one has delayed counts from its scheduled time."""
-    connection = connect(port, "one")
-    connection.call("MGET", *(key_of(number).decode() for number in range(CACHED_KEYS)))
-    start = time.monotonic()
-    latencies = []
-    for index in range(rate * SECONDS):
-        began = start + index / rate
-        if (pause := began - time.monotonic()) > 0:
-            time.sleep(pause)
-            began = time.monotonic()
+    """Sends gets at a fixed rate. Each get takes an idle connection, so a slow get delays no other in the client."""
+    connect(port, "one").call("MGET", *(key_of(number).decode() for number in range(CACHED_KEYS)))
+    idle = queue.SimpleQueue()
+    for _ in range(PROBE_CONNECTIONS):
+        idle.put(connect(port, "one"))
+
+    def timed_get(due: float) -> float:
+        connection = idle.get()
         connection.call("GET", key_of(random.randrange(keys)).decode())
-        latencies.append(time.monotonic() - began)
-    return 1000 * statistics.quantiles(latencies, n=100)[-1]
+        latency = time.monotonic() - due
+        idle.put(connection)
+        return latency
+
+    start, gets = time.monotonic(), []
+    with ThreadPoolExecutor(PROBE_CONNECTIONS) as pool:
+        for index in range(rate * SECONDS):
+            time.sleep(max(0, start + index / rate - time.monotonic()))
+            gets.append(pool.submit(timed_get, time.monotonic()))
+    return 1000 * statistics.quantiles([get.result() for get in gets], n=100)[-1]
 
 
 async def outcomes_of_crowd(port: int) -> list[bool]:
@@ -164,9 +173,8 @@ def disk(options: argparse.Namespace, cleanup: ExitStack) -> None:
     elapsed = time.monotonic() - began
     report("failures with 1,500 connections, to all requests", outcomes.count(False), len(outcomes), "requests", 0)
     report("keys scrubbed meanwhile, to all keys", unscrubbed - node.metric("scrub_keys_remaining"), KEYS, "keys", None)
-    # Version 0.3.0 lacks this metric.
-    if total := node.metric("storage_read_wait_seconds_total"):
-        report("wait of the request thread meanwhile, to the duration", total - waited, elapsed, "s", 0.1)
+    waited = node.metric("storage_read_wait_seconds_total") - waited
+    report("wait of the request thread meanwhile, to the duration", waited, elapsed, "s", 0.1)
     report("peak memory with 1,500 connections, to --memory", cluster.peak_mib(), cluster.memory_mib, "MiB", 1.25)
 
 

@@ -59,6 +59,8 @@ pub struct Cluster {
     pub addresses: Vec<SocketAddr>,
     /// The nodes' HTTP addresses.
     http_addresses: Vec<SocketAddr>,
+    /// The chinwag binary.
+    program: OsString,
     processes: Vec<Child>,
     directory: TempDir,
 }
@@ -77,13 +79,20 @@ impl Cluster {
         Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag(&[]).await
     }
 
+    /// Starts nodes of another build of chinwag.
+    pub async fn chinwag_of(program: &Path) -> Result<Self> {
+        let mut cluster = Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?;
+        cluster.program = program.into();
+        cluster.start_chinwag(&[]).await
+    }
+
     /// Starts chinwag nodes that sync each write to disk before they acknowledge it, as etcd does.
     pub async fn chinwag_with_fsync() -> Result<Self> {
         Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag(&["--durability", "fsync"]).await
     }
 
     pub async fn start_chinwag(self, flags: &[&str]) -> Result<Self> {
-        let program = chinwag_program();
+        let program = self.program.clone();
         ensure!(
             Path::new(&program).exists(),
             "the chinwag binary was not found; run deploy/build.sh, or set CHINWAG to the binary's path"
@@ -298,6 +307,7 @@ impl Cluster {
             kind,
             addresses: free_ports(nodes)?,
             http_addresses: free_ports(nodes)?,
+            program: std::env::var_os("CHINWAG").unwrap_or_else(|| DEFAULT_BINARY.into()),
             processes: Vec::new(),
             directory: tempfile::tempdir()?,
         })
@@ -343,10 +353,6 @@ impl Cluster {
         }
         Ok(())
     }
-}
-
-fn chinwag_program() -> OsString {
-    std::env::var_os("CHINWAG").unwrap_or_else(|| DEFAULT_BINARY.into())
 }
 
 /// Returns addresses with currently unused ports, for programs that cannot choose a port themselves.

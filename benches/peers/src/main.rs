@@ -16,6 +16,7 @@
 //! `-- --registers` compares linearizable registers with etcd; both fsync every write on a majority. `--
 //! --http` compares the HTTP gateway with QUIC at the same number of connections, and with etcd's gateway.
 //! `-- --bounded` compares gets that have a maximum staleness with strict quorum reads and with Valkey.
+//! `-- --baseline OLD` compares chinwag with another build of it.
 //! The environment variable CHINWAG selects another binary to measure.
 
 mod bounded;
@@ -25,6 +26,7 @@ mod stores;
 mod stress;
 mod table;
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -61,6 +63,9 @@ struct Arguments {
     /// Compare gets that have a maximum staleness with strict quorum reads and with Valkey
     #[arg(long, conflicts_with_all = ["registers", "http", "strain"])]
     bounded: bool,
+    /// Compare with this other build of chinwag, with 1 and with 64 requests in flight
+    #[arg(long, value_name = "BINARY", conflicts_with_all = ["fsync", "registers", "http", "bounded", "strain"])]
+    baseline: Option<PathBuf>,
     /// Run these stress tests, which compare chinwag under overload or a fault with normal operation
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["registers", "http"])]
     strain: Vec<stress::StressTest>,
@@ -68,7 +73,8 @@ struct Arguments {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys, fsync, registers, http, bounded, strain } = Arguments::parse();
+    let Arguments { rounds, seconds, keys, fsync, registers, http, bounded, baseline, strain } =
+        Arguments::parse();
     let table = ComparisonTable::begin(rounds, Duration::from_secs(seconds));
     if !strain.is_empty() {
         for strain in strain {
@@ -78,6 +84,9 @@ async fn main() -> Result<()> {
     }
     if bounded {
         return bounded::run(table, keys.unwrap_or(4_000)).await;
+    }
+    if let Some(baseline) = baseline {
+        return against_baseline(table, &baseline, keys.unwrap_or(4_000)).await;
     }
     if http {
         return over_http(table, keys.unwrap_or(4_000)).await;
@@ -114,6 +123,18 @@ async fn main() -> Result<()> {
         for cluster in &clusters {
             loads.push((cluster.kind.name(), preload(cluster, case).await?));
         }
+        table.compare(&loads).await?;
+    }
+    Ok(())
+}
+
+async fn against_baseline(table: ComparisonTable, baseline: &Path, keys: usize) -> Result<()> {
+    let [current, baseline] = [Cluster::chinwag().await?, Cluster::chinwag_of(baseline).await?];
+    for sessions in [1, 64] {
+        println!("{sessions} in flight, 50 % gets, {keys} keys of 100 bytes");
+        let case = LoadCase { sessions, keys, reads: 50, ..LoadCase::DEFAULT };
+        let loads =
+            [("chinwag", preload(&current, case).await?), ("baseline", preload(&baseline, case).await?)];
         table.compare(&loads).await?;
     }
     Ok(())

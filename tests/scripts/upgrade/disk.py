@@ -27,10 +27,10 @@ class FaultyDisk:
 
     def __init__(self, network: Network, size_bytes: int) -> None:
         self.path = network.directory / "faulty-disk"
-        image, library, self._control = (self.path.with_suffix(it) for it in (".img", ".so", ".control"))
-        self.launcher = f"env LD_PRELOAD={library} SLOW_DISK={self._control}"
-        """The beginning of the command line of a node that uses the disk."""
-        run("cc", "-O2", "-shared", "-fPIC", "-o", library, SLOW_READS_SOURCE)
+        image, self.library, self._control = map(self.path.with_suffix, (".img", ".so", ".control"))
+        self.variable = f"SLOW_DISK={self._control}"
+        """A node that uses the disk needs this variable, and preloads `library`."""
+        run("cc", "-O2", "-shared", "-fPIC", "-o", self.library, SLOW_READS_SOURCE)
         self._control.write_bytes(bytes(16))
         run("truncate", "--size", str(size_bytes), image)
         run("mkfs.ext4", "-q", "-m", "0", image)

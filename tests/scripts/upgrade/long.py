@@ -1,9 +1,10 @@
-"""The long mode of upgrade.py: an hour of upgrades, ring changes and faults under a steady load."""
+"""The long mode of run.py: an hour of upgrades, ring changes and faults under a steady load."""
 
 import argparse
 import itertools
 import re
 import signal
+import statistics
 import subprocess
 import threading
 import time
@@ -11,48 +12,42 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
+import redis
 from networks import Network, expect, node_arguments, wait_until
 
 from disk import FaultyDisk
-from load import VALUE_BYTES, Period, SteadyLoad, draw_chart, p99
+from load import VALUE_BYTES, LoadProcess, Period, p99
+from machine import UsageMonitor, WallClock, request_thread
+from results import REST, Timeline
 from steps import CLIENTS, RESP_PORT, RETENTIONS, Release, Upgrade
 from workload import KINDS, Device, edit_note
 
 MIB = 1 << 20
 
 
-def cpu_ticks() -> tuple[int, int]:
-    """Returns the machine's idle and total processor time since its start. See proc_stat(5)."""
-    ticks = [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]
-    idle, iowait = ticks[3:5]
-    return idle + iowait, sum(ticks)
-
-
 class LongUpgrade(Upgrade):
     first_nodes = "abc"
     settling_seconds = 900
-    # Eight nodes and all clients must fit on two cores. Each node assumes that it has a core to itself, so
-    # unlimited streaming would take the processor from the requests of the other nodes.
-    pause_seconds = 0.75
-    REPAIR_BANDWIDTH = 2 * MIB
     MEMORY_MIB = 256
+    PARTITIONS = 4
     WEST = "fgh"
     # This node has the faulty disk, and its own HTTP clients.
     DISK_NODE, DISK_NODE_HTTP = "b", "127.0.0.1:8004"
     # Requests may still fail for this long after a fault, until the nodes have noticed its end.
     RECOVERY_SECONDS = 15
+    # The keys that a mistake damages, and a restore brings back.
+    UNDONE_KEYS = tuple(f"undo/{number:04}" for number in range(10_000))
 
     def __init__(self, network: Network, old: Release, new: Release, options: argparse.Namespace) -> None:
         super().__init__(network, old, new, options.retention or RETENTIONS[0])
         self.options = options
         self.minute_seconds = options.minutes
         """The schedule has 60 minutes, so each lasts as many seconds as the run lasts minutes."""
+        self.key_count = self.PARTITIONS * options.keys
         self.editing = threading.Lock()
-        self.disk = FaultyDisk(network, (4 * options.data_mib + 1024) * MIB)
-        self.load = SteadyLoad(self.workload, RESP_PORT, options.data_mib * MIB // VALUE_BYTES)
+        self.disk = FaultyDisk(network, 4 * self.key_count * VALUE_BYTES + 1024 * MIB)
+        self.clock = WallClock(network)
         self.devices: dict[str, Device] = {}
-        self.steps: list[Period] = []
-        self.faults: list[Period] = []
         self.peaks_mib: dict[str, int] = {}
 
     def run(self) -> None:
@@ -63,34 +58,51 @@ class LongUpgrade(Upgrade):
         if self.options.plant_fault:
             self.load.undo_writes()
         self.upgrade_cluster()
+        with self.step_at(10, REST):
+            self.observe(2 * self.minute_seconds)
         descriptors = self.most_descriptors()
-        self.change_ring(8, "add d", "cluster join d", "slow disk", self.disk.slow(), joining="d")
-        self.change_ring(12, "add e", "cluster join e", "slow link", self.slow_link("c"), joining="e")
+        self.change_ring(13, "add d", "cluster join d", joining="d")
+        self.change_ring(15, "add e", "cluster join e", self.fault("slow disk", self.disk.slow()), "e")
         add_zone = f"bucket set default --n 5 --yes --join {','.join(self.WEST)}"
-        self.change_ring(16, "add a zone, N = 5", add_zone, "full disk", self.full_disk(), joining=self.WEST)
+        self.change_ring(
+            19, "add a zone, N = 5", add_zone, self.fault("full disk", self.full_disk()), self.WEST
+        )
+        self.correct_clocks(23)
+        self.add_to_hot_key(26)
+        self.send_spike(29)
+        self.undo_mistake(31)
         # The departure of a node resets the watches, which would correct a wrong mirror.
         self.check_mirrors()
-        self.change_ring(24, "decommission e", "cluster decommission e", "pause", self.paused("a"))
-        self.change_ring(32, "decommission d", "cluster decommission d", "SIGKILL", self.killed("c"))
-        self.change_ring(43, "N = 3", "bucket set default --n 3 --yes", "partition", self.partitioned("af"))
-        self.wait_until_minute(53)
-        with self.step("remove the zone"):
-            self.await_change(self.begin_change(f"cluster decommission {' '.join(self.WEST)}"))
+        self.change_ring(
+            35, "decommission e", "cluster decommission e", self.fault("pause", self.paused("a"))
+        )
+        self.change_ring(39, "add x", "cluster join x", self.fault("slow link", self.slow_link("c")), "x")
+        self.change_ring(43, "decommission x", "cluster decommission x")
+        self.change_ring(
+            45, "decommission d", "cluster decommission d", self.fault("SIGKILL", self.killed("c"))
+        )
+        self.change_ring(
+            49, "N = 3", "bucket set default --n 3 --yes", self.fault("partition", self.partitioned("af"))
+        )
+        self.change_ring(54, "remove the zone", f"cluster decommission {' '.join(self.WEST)}")
         with self.step("run three nodes"):
             self.observe(self.minute_seconds)
             self.wait_until_minute(60)
         self.check_data()
         self.check_mirrors()
         self.check_resources(descriptors)
+        self.timeline.check()
 
     def node_line(self, machine: str, release: Release) -> str:
         arguments = node_arguments(machine, self.first_nodes, data=str(self.data_directory(machine)))
         zone = "west" if machine in self.WEST else "east"
-        limits = f"--memory {self.MEMORY_MIB}MiB --repair-bandwidth {self.REPAIR_BANDWIDTH}"
-        line = f"{release.binary} {arguments} {limits} --zone {zone}"
+        flags = f"--memory {self.MEMORY_MIB}MiB --partitions {self.PARTITIONS} --zone {zone}"
+        preloads: list[WallClock | FaultyDisk] = [self.clock]
         if machine == self.DISK_NODE:
-            return f"{self.disk.launcher} CHINWAG_GATEWAY_THREADS=1 {line} --http {self.DISK_NODE_HTTP}"
-        return line if machine in self.first_nodes else f"{line} --join manual"
+            preloads.append(self.disk)
+            flags += f" --http {self.DISK_NODE_HTTP}"
+        libraries, variables = ":".join(str(it.library) for it in preloads), (it.variable for it in preloads)
+        return f"env LD_PRELOAD={libraries} {' '.join(variables)} {release.binary} {arguments} {flags}"
 
     def data_directory(self, machine: str) -> Path:
         return (self.disk.path if machine == self.DISK_NODE else self.network.directory) / machine
@@ -98,7 +110,8 @@ class LongUpgrade(Upgrade):
     def start_load(self) -> None:
         self.command(self.old, "bucket create bulk --kind lww --db 0")
         self.start_gateways()
-        print(f"Loading {self.options.data_mib} MiB into each node.", flush=True)
+        print(f"Loading {self.key_count} keys into each node.", flush=True)
+        self.load = self.network.enter_context(LoadProcess()).steady_load(RESP_PORT, self.key_count)
         self.load.preload()
         self.start_clients()
         client = self.new.client()
@@ -108,16 +121,21 @@ class LongUpgrade(Upgrade):
             self.devices[name] = Device(client.bucket(kind).consistency(level), absence)
             self.workload.repeat(name, self.devices[name].sync_if_online)
         # These native requests move the cursors of absent devices out of the change logs.
-        load = "--bucket siblings --rate 100 --reads 0 --records 1000 --duration 1d"
-        self.native_load = self.network.spawn(
-            CLIENTS, f"{self.new.binary} cluster bench {load} {self.connect}"
+        self.native_load = self.bench("--bucket siblings --rate 100 --reads 0 --records 1000")
+        monitor = UsageMonitor(
+            lambda: [it for node in [*self.network.nodes.values()] for it in request_thread(node)]
         )
+        self.network.callback(monitor.stop)
+        self.timeline = Timeline(monitor)
+        self.started_at = time.monotonic()
         self.load.start()
-        self.last_cpu_ticks = cpu_ticks()
-        self.network.callback(
-            lambda: draw_chart(self.options.out / "hour.svg", self.load.samples, self.steps, self.faults)
-        )
+        self.network.callback(self.timeline.draw, self.options.out / "hour.svg")
         self.network.callback(self.load.stop)
+
+    def bench(self, flags: str) -> subprocess.Popen[bytes]:
+        return self.network.spawn(
+            CLIENTS, f"{self.new.binary} cluster bench {flags} --duration 1d {self.connect}"
+        )
 
     def edit(self) -> None:
         with self.editing:
@@ -128,12 +146,12 @@ class LongUpgrade(Upgrade):
         for minute, restart, machine in zip(range(2, 7), restarts, "abcaa", strict=True):
             self.wait_until_minute(minute)
             restart(machine)
-        self.wait_until_minute(7)
-        with self.step("raise the version"):
+        with self.step_at(7, "raise the version"):
             self.raise_version()
             self.workload.repeat("HTTP/2", self.put_over_http2)
         # The chart has no room for a title at each restart.
-        self.steps[1:] = [Period("rolling upgrade", self.steps[1].start, self.steps[-1].end)]
+        steps = self.timeline.steps
+        steps[1:] = [Period("rolling upgrade", steps[1].start, steps[-1].end)]
 
     def put_over_http2(self) -> None:
         key = self.workload.new_key("http2")
@@ -144,50 +162,114 @@ class LongUpgrade(Upgrade):
         subprocess.run(self.network.command(self.DISK_NODE, line), check=True, capture_output=True)
         self.workload.expected["lww", key] = [b"value"]
 
+    def correct_clocks(self, minute: int) -> None:
+        """Sets all clocks back, and waits until the expired values that have returned expire again."""
+        seconds = 90
+        with self.step_at(minute, "correct the clocks"):
+            self.clock.shift(-seconds)
+            self.observe(seconds + self.RECOVERY_SECONDS)
+            for machine in self.running:
+                expect("cluster time has jumped" in self.network.log(machine), f"{machine} has kept its time")
+
+    def add_to_hot_key(self, minute: int) -> None:
+        """Lets 64 clients add to one set of 1,000 members, whose key the cluster must then name."""
+        flags = f"-p {RESP_PORT} --dbnum 1 -c 64 -r 1000 -n 2000000000"
+        with self.step_at(minute, "hot key"):
+            clients = self.network.spawn(CLIENTS, f"redis-benchmark {flags} SADD hot __rand_int__")
+            self.observe(2 * self.minute_seconds)
+            hottest = self.command(self.new, "cluster hot-keys").splitlines()[1]
+            expect(clients.poll() is None, "a write of the hot key has failed")
+            clients.kill()
+            expect(hottest.split()[1] == "hot", f"another key is the hottest: {hottest}")
+
+    def send_spike(self, minute: int) -> None:
+        """Overloads the nodes. They may reject requests meanwhile, so the spike counts as a fault."""
+
+        @contextmanager
+        def spike() -> Iterator[None]:
+            clients = self.bench("--bucket bulk --clients 10000 --connections 16 --records 1000 --timeout 2s")
+            yield
+            expect(clients.poll() is None, "the spike has ended early")
+            clients.kill()
+
+        with self.step_at(minute, "spike of load"), self.fault("overload", spike()):
+            self.observe(self.minute_seconds)
+
+    def undo_mistake(self, minute: int) -> None:
+        """Deletes and overwrites some keys of the steady load's bucket, and restores them from a backup."""
+        client, keys = redis.Redis(port=RESP_PORT), self.UNDONE_KEYS
+        batches = [keys[start : start + 100] for start in range(0, len(keys), 100)]
+        with self.step_at(minute, "backup and restore"):
+            for batch in batches:
+                client.mset({key: key for key in batch})
+            self.command(self.new, "cluster backup hour.backup")
+            self.command(self.new, "delete --bucket bulk --prefix undo/0 --yes")
+            client.mset(dict.fromkeys(batches[-1], "wrong"))
+            output = self.command(
+                self.new, "cluster restore hour.backup --bucket bulk --prefix undo/ --replace --yes"
+            )
+            expect("created 1000 keys, replaced 100, and left 8900" in output, output)
+            restored = all(client.mget(batch) == [key.encode() for key in batch] for batch in batches)
+            expect(restored, "a restored key has a wrong value")
+            (self.network.directory / "hour.backup").unlink()
+
+    @contextmanager
+    def step_at(self, minute: int, title: str) -> Iterator[None]:
+        self.wait_until_minute(minute)
+        with self.step(title):
+            yield
+
+    @contextmanager
+    def fault(self, title: str, fault: AbstractContextManager[None]) -> Iterator[None]:
+        """Injects a fault for the duration of the block, and then gives the nodes time to notice its end."""
+        began = time.monotonic()
+        with self.workload.fault():
+            with fault:
+                yield
+            self.observe(self.RECOVERY_SECONDS)
+        self.timeline.faults.append(Period(title, began, time.monotonic()))
+
     def change_ring(
         self,
         minute: int,
         title: str,
         arguments: str,
-        fault_title: str,
-        fault: AbstractContextManager[None],
+        fault: AbstractContextManager[None] | None = None,
         joining: str = "",
     ) -> None:
-        """Begins a rebalance at a minute of the hour, and injects a fault into its first two minutes."""
-        self.wait_until_minute(minute)
-        with self.step(title):
-            for machine in joining:
-                self.start(machine, self.new)
-            change = self.begin_change(arguments)
-            with self.workload.fault():
-                began = time.monotonic()
-                with fault:
-                    self.observe(2 * self.minute_seconds)
-                self.faults.append(Period(fault_title, began, time.monotonic()))
-                self.observe(self.RECOVERY_SECONDS)
-            self.await_change(change)
-
-    def begin_change(self, arguments: str) -> subprocess.Popen[bytes]:
-        """Starts a command, and waits until the cluster has accepted the change."""
-        wait_until("a knows all nodes", lambda: len(self.network.status("a")["members"]) == len(self.running))
-        (self.network.directory / "change.log").write_text("")
-        change = self.network.spawn(CLIENTS, f"{self.new.binary} {arguments} {self.connect} >change.log 2>&1")
-        wait_until(f"`{arguments}` is committed", lambda: "was committed" in self.network.log("change"))
-        return change
-
-    def await_change(self, change: subprocess.Popen[bytes]) -> None:
-        """Waits for the command of a rebalance, and for the exit of the decommissioned nodes."""
+        """Runs a rebalance, and injects `fault` into its first two minutes."""
 
         def has_ended() -> bool:
-            self.observe(1)
+            self.observe(0)
             return change.poll() is not None
 
-        wait_until("the rebalance has ended", has_ended, self.settling_seconds)
-        expect(change.returncode == 0, self.network.log("change"))
-        members = self.network.status("a")["members"]
-        for machine in self.running.keys() - {it["name"] for it in members if it["status"] == "member"}:
-            expect(self.network.nodes.pop(machine).wait(120) == 0, f"{machine} has exited with an error")
-            del self.running[machine]
+        with self.step_at(minute, title):
+            for machine in joining:
+                self.start(machine, self.new)
+            change, began = self.begin_change(arguments), time.monotonic()
+            if fault:
+                with fault:
+                    self.observe(2 * self.minute_seconds)
+            wait_until("the rebalance has ended", has_ended, self.settling_seconds)
+            expect(change.returncode == 0, self.network.log("change"))
+            self.timeline.rebalances.append(Period(title, began, time.monotonic()))
+            members = self.network.status("a")["members"]
+            for machine in self.running.keys() - {it["name"] for it in members if it["status"] == "member"}:
+                expect(self.network.nodes.pop(machine).wait(120) == 0, f"{machine} has exited with an error")
+                del self.running[machine]
+
+    def begin_change(self, arguments: str) -> subprocess.Popen[bytes]:
+        """Starts a command, and waits until partitions move. A new node may have begun to join by itself."""
+
+        def has_begun() -> bool:
+            return change.poll() is not None or "partitions are moving" in str(
+                self.network.status("a")["in_progress"]
+            )
+
+        wait_until("a knows all nodes", lambda: len(self.network.status("a")["members"]) == len(self.running))
+        change = self.network.spawn(CLIENTS, f"{self.new.binary} {arguments} {self.connect} >change.log 2>&1")
+        wait_until(f"`{arguments}` has begun", has_begun)
+        return change
 
     @contextmanager
     def slow_link(self, machine: str) -> Iterator[None]:
@@ -209,13 +291,16 @@ class LongUpgrade(Upgrade):
         self.network.nodes[machine].send_signal(signal.SIGCONT)
 
     def wait_until_minute(self, minute: int) -> None:
-        self.observe(self.load.started_at + minute * self.minute_seconds - time.monotonic())
+        self.observe(self.started_at + minute * self.minute_seconds - time.monotonic())
 
     def observe(self, seconds: float) -> None:
-        """Lets the clients run, and records the peak memory of the new nodes, which may exit at any time."""
+        """Collects the clients' results, and the peak memory of the new nodes, which may exit at any time."""
         deadline = time.monotonic() + seconds
         while True:
             self.workload.check()
+            samples = self.load.take_samples()
+            self.timeline.samples += samples
+            expect(not any(it.is_wrong for it in samples), str([it.error for it in samples if it.is_wrong]))
             for machine in [it for it in self.network.nodes if self.running[it] is self.new]:
                 with suppress(OSError, IndexError):
                     peak_mib = self.network.peak_mib(machine)
@@ -225,19 +310,17 @@ class LongUpgrade(Upgrade):
             time.sleep(0.5)
 
     def record_step(self, step: Period) -> str:
-        self.steps.append(step)
+        self.timeline.steps.append(step)
         self.observe(0)
-        latency = p99([sample for sample in self.load.samples if sample.due >= step.start])
+        samples = [sample for sample in self.timeline.samples if step.covers(sample)]
+        failed = sum(bool(sample.error) for sample in samples)
+        busy = statistics.fmean(usage.busy for usage in self.timeline.monitor.between(step.start, step.end))
         memory = max(map(self.network.peak_mib, self.running))
-        descriptors, disk = self.most_descriptors(), self.most_disk_mib()
-        resources = f"memory {memory} MiB, {descriptors} descriptors, disk {disk} MiB"
-        return f", p99 {latency:4.0f} ms, cores {self.busy_share():4.0%} busy, {resources}"
-
-    def busy_share(self) -> float:
-        """Returns the share of the machine's processor time that was used since the last call."""
-        idle_before, total_before = self.last_cpu_ticks
-        self.last_cpu_ticks = idle, total = cpu_ticks()
-        return 1 - (idle - idle_before) / (total - total_before)
+        resources = (
+            f"memory {memory} MiB, {self.most_descriptors()} descriptors, disk {self.most_disk_mib()} MiB"
+        )
+        load = f"steady load {failed:5} failed, p99 {p99(samples):4.0f} ms"
+        return f"; {load}; cores {busy:4.0%} busy, {resources}"
 
     def most_descriptors(self) -> int:
         return max(map(self.network.descriptors, self.running))
@@ -253,8 +336,8 @@ class LongUpgrade(Upgrade):
         self.load.stop()
         self.finish()
         self.load.verify()
-        failed = sum(sample.has_failed for sample in self.load.samples)
-        print(f"The steady load has lost no write. {failed} of its {len(self.load.samples)} requests failed.")
+        self.observe(0)
+        print("The steady load has lost no write.")
 
     def check_mirrors(self) -> None:
         with self.editing:
@@ -266,7 +349,7 @@ class LongUpgrade(Upgrade):
         """Compares the three remaining nodes with their state before the cluster grew."""
         self.observe(0)
         written = sum(len(value) for values in self.workload.expected.values() for value in values)
-        live_mib = self.options.data_mib + written // MIB
+        live_mib = (self.key_count * VALUE_BYTES + written) // MIB
         # docs/concepts/disks.md allows a quarter more than the data, and the write-ahead log. The data
         # include keys, versions and change logs, which add up to a tenth to the values.
         disk_mib_max = round(1.25 * 1.1 * live_mib) + 64

@@ -9,13 +9,16 @@ wrong response, and on an error outside the injected faults.
 The short mode tests mixed versions: nodes crash, the network is partitioned, a node joins, and both versions
 back up the cluster. This mode runs twice, with and without a delete retention.
 
-The long mode takes an hour and 20 GiB of disk space. Each node starts with three times as much data as
-memory. After the upgrade, the cluster grows from three nodes to eight and shrinks again, during six kinds of
-fault. This mode also checks the nodes' memory, file descriptors and disk space, and draws a chart.
+The long mode takes an hour and 20 GiB of disk space. The cluster has four partitions of 205,000 keys, and
+each node starts with three times as much data as memory. After the upgrade, the cluster grows from three
+nodes to eight and shrinks again, during six kinds of fault. Meanwhile, all clocks are corrected, a key
+becomes hot, the load has a spike, and a backup is restored into live data. The p99 of a steady load during a
+rebalance may be five times that at rest. This mode also checks the nodes' memory, file descriptors and disk
+space, and draws a chart.
 
 Without OLD_BINARY, the script builds 0.4.0. The script needs what ../networks.py needs, the Git history, and
-`pip install ./clients/python redis matplotlib`. The long mode also needs a C compiler, loop devices, curl
-and a dynamically linked NEW_BINARY.
+`pip install ./clients/python redis matplotlib`. The long mode also needs a C compiler, loop devices, curl,
+redis-benchmark and a dynamically linked NEW_BINARY.
 """
 
 import argparse
@@ -203,7 +206,7 @@ def main() -> None:
     long = parser.add_argument_group("long mode")
     long.add_argument("--long", action="store_true", help="run the long mode")
     long.add_argument("--minutes", type=float, default=60, help="planned duration (default: 60)")
-    long.add_argument("--data-mib", type=int, default=768, help="initial data of each node (default: 768)")
+    long.add_argument("--keys", type=int, default=205_000, help="keys in each partition (default: 205000)")
     long.add_argument("--plant-fault", action="store_true", help="undo some writes, so that the test fails")
     options = parser.parse_args()
     options.out.mkdir(parents=True, exist_ok=True)
