@@ -28,8 +28,8 @@ const WAITING_WATCH_BYTES: usize = 5 << 10;
 
 /// Starts a client's read again, after its result did not fit in the connection's memory.
 pub(crate) trait ReadRepeater: Send + Sync {
-    /// Executes `read` once there is memory for a response of `length` bytes, or rejects it.
-    fn repeat_read(self: Arc<Self>, read: Request, length: usize, reply: ClientReply);
+    /// Executes `read` once `bytes` of memory are reserved, or rejects it.
+    fn repeat_read(self: Arc<Self>, read: Request, bytes: usize, reply: ClientReply);
 }
 
 /// A client's request that changes nothing, and can therefore start again.
@@ -159,7 +159,7 @@ impl ReplyHandle {
                 ErrorResponse::internal("the response exceeds the message size limit")
             }
             Err(EnqueueError::Full) if is_read => {
-                ClientReply::Stream(self).repeat_read(needed);
+                ClientReply::Stream(self).repeat_read(memory_for(needed));
                 return false;
             }
             Err(EnqueueError::Full) => {
@@ -271,12 +271,12 @@ impl ClientReply {
         }
     }
 
-    /// Releases the memory of a read, and starts that read again once there is memory for a response of `length` bytes.
-    pub(crate) fn repeat_read(mut self, length: usize) {
+    /// Releases the memory of a read, and starts that read again once `bytes` of memory are reserved for it.
+    pub(crate) fn repeat_read(mut self, bytes: usize) {
         let ticket = self.ticket();
         ticket.memory = None;
         match ticket.read.as_ref().and_then(|read| Some((read.repeater.upgrade()?, read.request.clone()))) {
-            Some((repeater, read)) => repeater.repeat_read(read, length, self),
+            Some((repeater, read)) => repeater.repeat_read(read, bytes, self),
             None => self.send(Err(shutting_down())),
         }
     }

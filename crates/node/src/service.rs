@@ -55,7 +55,7 @@ use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::coordinator::outcomes::Responder;
 use crate::coordinator::{ClientGet, Coordinator};
-use crate::gate::{Deadline, Gate, QueuedRequest, Rejection, TimeSlice, memory_for};
+use crate::gate::{Deadline, Gate, QueuedRequest, Rejection, TimeSlice};
 use crate::registers::{RegisterService, is_paxos_tag};
 use crate::repair::{RepairService, anti_entropy};
 use crate::replica::{Replica, ReplicaHandler};
@@ -170,7 +170,7 @@ impl StreamService for NodeService {
 }
 
 impl ReadRepeater for NodeService {
-    fn repeat_read(self: Arc<Self>, read: Request, length: usize, mut reply: ClientReply) {
+    fn repeat_read(self: Arc<Self>, read: Request, bytes: usize, mut reply: ClientReply) {
         self.context.tasks.clone().spawn(async move {
             let gate = &self.listeners.gate;
             let account = match &reply {
@@ -178,7 +178,7 @@ impl ReadRepeater for NodeService {
                 ClientReply::InProcess { .. } => &gate.in_process_memory,
             };
             let max_wait = memory_deadline(&read, reply.deadline()) - Instant::now();
-            match self.context.run_until_cancelled(account.reserve(memory_for(length), max_wait)).await {
+            match self.context.run_until_cancelled(account.reserve(bytes, max_wait)).await {
                 Some(Some(memory)) => {
                     reply.ticket().memory = Some(memory);
                     self.handle_admitted_request(read, reply);

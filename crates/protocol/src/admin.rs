@@ -303,7 +303,7 @@ pub struct MemberMove {
     pub partitions_out: u64,
     /// The number of keys in the partitions that the member gains.
     pub keys: u64,
-    /// The size of those keys and their values in bytes, estimated from a sample.
+    /// The size of those keys and their values in bytes, estimated from the mean size of a key.
     pub bytes: u64,
 }
 

@@ -22,7 +22,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 VALUE_BYTES = 1000
-REQUESTS_PER_SECOND = 200
+REQUESTS_PER_SECOND = 100
 # Enough for every request to last 3 seconds, which is more than the gateway's timeout.
 IN_FLIGHT_MAX = 3 * REQUESTS_PER_SECOND
 BATCH_KEYS = 250

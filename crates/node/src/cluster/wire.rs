@@ -561,7 +561,7 @@ impl PeerResponse {
 pub struct StorageUsage {
     /// The number of keys in each non-empty replica group.
     pub(crate) keys: Vec<(ReplicaGroup, u64)>,
-    /// The mean size of a key with its values, from a sample.
+    /// The mean size of a key with its values, in bytes.
     pub(crate) bytes_per_key: u64,
     /// The rate at which keys have recently arrived in a rebuild or a rebalance.
     pub(crate) received_keys_per_minute: u64,

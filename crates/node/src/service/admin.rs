@@ -8,7 +8,6 @@ use chinwag_membership::{Name, ReplicationFactor};
 use chinwag_protocol::admin::{BucketSettings, RebalancePlan, ReplicationChange, RingChange};
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
-use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{NodeService, rebalance_plan};
@@ -17,10 +16,6 @@ use crate::buckets::{
 };
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::StorageUsage;
-
-/// The mean key size is estimated from this many keys in each of this many replica groups.
-const SAMPLE_SIZE: usize = 8;
 
 impl NodeService {
     /// Proposes a ring change, unless it is a dry run, and returns the rebalance plan.
@@ -127,26 +122,6 @@ impl NodeService {
             }
         }
         Ok(lost.iter().map(|it| it.partition).collect::<BTreeSet<_>>().into_iter().collect())
-    }
-
-    /// Returns this node's key counts and mean key size.
-    pub(super) async fn storage_usage(&self) -> StorageUsage {
-        let groups = self.store.groups_with_data();
-        let sampled = groups.iter().step_by(groups.len() / SAMPLE_SIZE + 1);
-        let sample = |&group| {
-            self.context.prefetcher.run(move || {
-                let page = self.store.states_of(group, None, SAMPLE_SIZE).unwrap_or_default();
-                (page.states.len() as u64, page.bytes())
-            })
-        };
-        let sizes = join_all(sampled.map(sample)).await;
-        let (keys, bytes) =
-            sizes.into_iter().fold((0, 0), |total, page| (total.0 + page.0, total.1 + page.1));
-        StorageUsage {
-            keys: groups.into_iter().map(|group| (group, self.store.keys_in(group))).collect(),
-            bytes_per_key: bytes / keys.max(1),
-            received_keys_per_minute: self.repair.counters.transfer.keys_per_minute(),
-        }
     }
 
     pub(super) fn buckets(&self) -> Result<Response, ErrorResponse> {

@@ -287,8 +287,7 @@ impl NodeService {
             }
             PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
             PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
-            PeerRequest::StorageUsage => self
-                .spawn_handler(reply(), async |node| PeerResponse::StorageUsage(node.storage_usage().await)),
+            PeerRequest::StorageUsage => send(PeerResponse::StorageUsage(self.storage_usage())),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Collects the sizes of the buckets and the free disk space from all members.
+//! Reports the size of this node's data, and collects the sizes of the buckets and the free disk space from all members.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,25 @@ use super::NodeService;
 use super::reports::OPERATOR_REPORT_TIMEOUT;
 use crate::buckets::{Bucket, bucket_id};
 use crate::cluster::view::ClusterView;
-use crate::cluster::wire::NodeSizes;
+use crate::cluster::wire::{NodeSizes, StorageUsage};
 
 impl NodeService {
     pub(super) fn own_sizes(&self) -> NodeSizes {
         NodeSizes { stored: self.store.sizes(), free_bytes: self.store.statistics().engine.free_bytes }
+    }
+
+    /// Returns this node's key counts and mean key size, without its registers.
+    pub(super) fn storage_usage(&self) -> StorageUsage {
+        let (view, stored) = (self.peers.view(), self.store.sizes());
+        let buckets = view.configuration.buckets().iter().filter(|bucket| !bucket.kind.has_registers());
+        let sizes = buckets.filter_map(|bucket| stored.buckets.get(&bucket_id(bucket)));
+        let (keys, bytes) = sizes.fold((0, 0), |(keys, bytes), size| (keys + size.keys, bytes + size.bytes));
+        let groups = self.store.groups_with_data().into_iter();
+        StorageUsage {
+            keys: groups.map(|group| (group, self.store.keys_in(group))).collect(),
+            bytes_per_key: bytes / keys.max(1),
+            received_keys_per_minute: self.repair.counters.transfer.keys_per_minute(),
+        }
     }
 
     pub(super) async fn sizes(&self) -> Result<ClusterSizes, ErrorResponse> {

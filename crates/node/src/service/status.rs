@@ -134,8 +134,8 @@ impl NodeService {
         reports: &NodeReports,
         limit: Duration,
     ) -> BTreeMap<NodeId, StorageUsage> {
-        let nodes = reports.keys().copied().collect();
-        self.collect_reports(nodes, limit, self.storage_usage(), |node| self.peers.storage_usage(node)).await
+        let (nodes, own) = (reports.keys().copied().collect(), async { self.storage_usage() });
+        self.collect_reports(nodes, limit, own, |node| self.peers.storage_usage(node)).await
     }
 
     /// Sums the staleness statistics of the nodes in `reports`.

@@ -1,8 +1,8 @@
 //! Tests of the reported sizes of buckets, against the lengths of the keys and values that were written.
 
-use chinwag_client::Client;
-use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_node::membership::Partitions;
+use chinwag_client::admin::{BucketKind, BucketSettings, ReplicationChange};
+use chinwag_client::{Client, Consistency};
+use chinwag_node::membership::{Partitions, ReplicationFactor};
 
 use crate::support::{RestartableCluster, metric, poll_until};
 
@@ -88,4 +88,34 @@ async fn sizes_follow_writes_restarts_crashes_and_moves() {
     cluster.add(&["d"], |_| ()).await;
     cluster.wait_until_stable().await;
     wait_until_exact(&client).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn preview_of_a_rebalance_has_the_size_of_all_buckets() {
+    let cluster = RestartableCluster::start(&["a", "b", "c"], |config| {
+        config.parameters.partitions = Partitions::new(1).unwrap();
+        config.parameters.initial_n = ReplicationFactor::new(2).unwrap();
+    })
+    .await;
+    let client = cluster.client("a").consistency(Consistency::All);
+    client
+        .admin()
+        .create_bucket(BucketSettings { name: "large".into(), ..Default::default() })
+        .await
+        .unwrap();
+    cluster.wait_until_stable().await;
+    for (bucket, length) in [("default", 4), ("large", 984)] {
+        for number in 0..20 {
+            client.bucket(bucket).put(format!("key/{number:02}"), vec![0; length]).await.unwrap();
+        }
+    }
+    let change = ReplicationChange {
+        bucket: "default".into(),
+        n: 3,
+        includes_others: true,
+        dry_run: true,
+        ..Default::default()
+    };
+    let plan = client.admin().change_replication(change).await.unwrap();
+    assert_eq!(Vec::from_iter(plan.moves.iter().map(|it| (it.keys, it.bytes))), [(40, 20 * 10 + 20 * 990)]);
 }
