@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::backend::Backend;
@@ -27,6 +28,10 @@ use super::transport::RespTransport;
 use crate::shared::limits::{COMMAND_BYTES_MAX, HEAD_TIMEOUT, UNAUTHENTICATED_BYTES_MAX};
 use crate::shared::state::GatewayState;
 use crate::shared::{ByteStream, Endpoints};
+
+/// The commands of a pipeline that start in one [turn](crate::shared::turns), while other connections have turns too. Whole pipelines
+/// would keep the node from finishing the writes that it has started.
+const COMMANDS_PER_TURN: usize = 4;
 
 struct RespConnection {
     gateway: Arc<GatewayState>,
@@ -90,6 +95,7 @@ fn closing(gateway: Arc<GatewayState>, login: Option<Arc<Login>>) -> BoxFuture<'
 
 impl RespConnection {
     async fn run(mut self) {
+        let mut commands_in_turn = 0;
         while !self.has_quit {
             let limit = if self.login.is_some() { COMMAND_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX };
             let result = match self.transport.next_command(limit, &mut self.closing).await {
@@ -113,6 +119,11 @@ impl RespConnection {
             }
             // One read can return thousands of commands.
             consume_budget().await;
+            commands_in_turn = if self.transport.has_input() { commands_in_turn + 1 } else { 0 };
+            if commands_in_turn >= COMMANDS_PER_TURN && self.gateway.turns.is_contended() {
+                commands_in_turn = 0;
+                self.transport.wait_for(Box::pin(yield_now())).await;
+            }
         }
         self.transport.close().await;
     }

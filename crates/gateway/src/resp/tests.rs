@@ -1,6 +1,8 @@
 //! Tests of ordering, deadlines, shutdown and limits, over in-memory connections and with a paused clock.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -98,7 +100,10 @@ impl TestConnection {
             Client::in_process(node.clone()),
             Authorizer::new(move || started_at.elapsed()),
         );
-        let gateway = GatewayState::new(settings, GatewayMetrics::default(), needs_token);
+        Self::to(node, GatewayState::new(settings, GatewayMetrics::default(), needs_token))
+    }
+
+    fn to(node: Arc<FakeNode>, gateway: Arc<GatewayState>) -> Self {
         let (client, server) = duplex(8192);
         tokio::spawn(super::serve(
             gateway.clone(),
@@ -125,6 +130,32 @@ impl TestConnection {
         }
         started_at.elapsed()
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_pipelines_start_in_parts_between_the_other_tasks_of_the_node() {
+    let node = Arc::new(FakeNode::default());
+    let settings = GatewaySettings::new(Client::in_process(node.clone()), Authorizer::new(|| Duration::ZERO));
+    let settings = GatewaySettings { is_embedded: true, ..settings };
+    let gateway = GatewayState::new(settings, GatewayMetrics::default(), false);
+    let mut connections = Vec::from_iter((0..30).map(|_| TestConnection::to(node.clone(), gateway.clone())));
+    for connection in &mut connections {
+        connection.expect("SET first 1;", "+OK").await;
+    }
+    node.requests.lock().clear();
+    let pipeline = String::from_iter((0..100).map(|key| format!("SET {key} 1;")));
+    for connection in &mut connections {
+        connection.send(&pipeline).await;
+    }
+    let (mut started, mut most_at_once) = (0, 0);
+    let other_task = poll_fn(move |context| {
+        let before = std::mem::replace(&mut started, node.requests.lock().len());
+        most_at_once = most_at_once.max(started - before);
+        context.waker().wake_by_ref();
+        if started == 3000 { Poll::Ready(most_at_once) } else { Poll::Pending }
+    });
+    let most_at_once = tokio::spawn(other_task).await.unwrap();
+    assert!(most_at_once <= 200, "{most_at_once} commands have started at once");
 }
 
 #[tokio::test(start_paused = true)]

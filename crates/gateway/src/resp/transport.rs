@@ -125,6 +125,11 @@ impl RespTransport {
         Ok(None)
     }
 
+    /// Returns true if the input continues after the latest command.
+    pub(super) fn has_input(&self) -> bool {
+        !self.input.buffer.is_empty()
+    }
+
     /// Returns the deadline of the latest command.
     pub(super) fn deadline(&self) -> Instant {
         self.pipeline.deadline(self.input.arrived_at)

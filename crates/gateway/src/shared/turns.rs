@@ -46,6 +46,11 @@ impl ConnectionTurns {
         }
     }
 
+    /// Returns true if a connection besides the caller has a turn.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.0.as_ref().is_some_and(|turns| turns.available_permits() + 1 < TURNS_MAX as usize)
+    }
+
     /// Keeps all connections waiting, as a crowd of other connections would.
     #[cfg(test)]
     pub(crate) async fn occupy(&self) -> SemaphorePermit<'_> {
