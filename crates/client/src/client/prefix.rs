@@ -97,9 +97,9 @@ impl Client {
         let list = || async move {
             let page = self.list(prefix.clone()).after(after.clone()).await?;
             match page.incomplete {
-                Some(reason) => {
-                    Err(ErrorResponse::unavailable(format!("cannot list all keys: {reason}")).into())
-                }
+                Some(reason) => Err(ErrorResponse::unavailable(format!("cannot list all keys: {reason}"))
+                    .with_hint("check which nodes are down with `chinwag cluster members`")
+                    .into()),
                 None => Ok((page.keys, page.next)),
             }
         };

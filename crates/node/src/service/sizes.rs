@@ -24,11 +24,13 @@ impl NodeService {
         let (view, stored) = (self.peers.view(), self.store.sizes());
         let buckets = view.configuration.buckets().iter().filter(|bucket| !bucket.kind.has_registers());
         let sizes = buckets.filter_map(|bucket| stored.buckets.get(&bucket_id(bucket)));
-        let (keys, bytes) = sizes.fold((0, 0), |(keys, bytes), size| (keys + size.keys, bytes + size.bytes));
+        let bytes: u64 = sizes.map(|size| size.bytes).sum();
         let groups = self.store.groups_with_data().into_iter();
+        let keys = Vec::from_iter(groups.map(|group| (group, self.store.keys_in(group))));
         StorageUsage {
-            keys: groups.map(|group| (group, self.store.keys_in(group))).collect(),
-            bytes_per_key: bytes / keys.max(1),
+            // These keys include the deleted ones, unlike those of the buckets' sizes.
+            bytes_per_key: bytes / keys.iter().map(|(_, count)| count).sum::<u64>().max(1),
+            keys,
             received_keys_per_minute: self.repair.counters.transfer.keys_per_minute(),
         }
     }

@@ -91,7 +91,7 @@ async fn sizes_follow_writes_restarts_crashes_and_moves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn preview_of_a_rebalance_has_the_size_of_all_buckets() {
+async fn preview_of_a_rebalance_has_the_size_of_the_live_values_of_all_buckets() {
     let cluster = RestartableCluster::start(&["a", "b", "c"], |config| {
         config.parameters.partitions = Partitions::new(1).unwrap();
         config.parameters.initial_n = ReplicationFactor::new(2).unwrap();
@@ -104,11 +104,12 @@ async fn preview_of_a_rebalance_has_the_size_of_all_buckets() {
         .await
         .unwrap();
     cluster.wait_until_stable().await;
-    for (bucket, length) in [("default", 4), ("large", 984)] {
+    for (bucket, length) in [("default", 2), ("large", 990)] {
         for number in 0..20 {
             client.bucket(bucket).put(format!("key/{number:02}"), vec![0; length]).await.unwrap();
         }
     }
+    assert_eq!(client.delete_prefix("key/1", |_| ()).await.unwrap().deleted, 10);
     let change = ReplicationChange {
         bucket: "default".into(),
         n: 3,
@@ -117,5 +118,5 @@ async fn preview_of_a_rebalance_has_the_size_of_all_buckets() {
         ..Default::default()
     };
     let plan = client.admin().change_replication(change).await.unwrap();
-    assert_eq!(Vec::from_iter(plan.moves.iter().map(|it| (it.keys, it.bytes))), [(40, 20 * 10 + 20 * 990)]);
+    assert_eq!(Vec::from_iter(plan.moves.iter().map(|it| (it.keys, it.bytes))), [(40, 10 * 8 + 20 * 996)]);
 }
