@@ -175,10 +175,16 @@ class LongUpgrade(Upgrade):
         """Lets 64 clients add to one set of 1,000 members, whose key the cluster must then name."""
         flags = f"-p {RESP_PORT} --dbnum 1 -c 64 -r 1000 -n 2000000000"
         with self.step_at(minute, "hot key"):
-            clients = self.network.spawn(CLIENTS, f"redis-benchmark {flags} SADD hot __rand_int__")
+            self.command(self.new, "bucket create sets --kind typed --db 1")
+            self.wait_until_stable()
+            clients = self.network.spawn(
+                CLIENTS, f"redis-benchmark {flags} SADD hot __rand_int__ >hot.log 2>&1"
+            )
             self.observe(2 * self.minute_seconds)
             hottest = self.command(self.new, "cluster hot-keys").splitlines()[1]
-            expect(clients.poll() is None, "a write of the hot key has failed")
+            expect(
+                clients.poll() is None, f"a write of the hot key has failed: {self.network.log('hot')[-300:]}"
+            )
             clients.kill()
             expect(hottest.split()[1] == "hot", f"another key is the hottest: {hottest}")
 
