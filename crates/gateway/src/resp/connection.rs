@@ -9,7 +9,6 @@ use chinwag_client::admin::BucketKind;
 use futures_util::future::BoxFuture;
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
-use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
@@ -28,10 +27,6 @@ use super::transport::RespTransport;
 use crate::shared::limits::{COMMAND_BYTES_MAX, HEAD_TIMEOUT, UNAUTHENTICATED_BYTES_MAX};
 use crate::shared::state::GatewayState;
 use crate::shared::{ByteStream, Endpoints};
-
-/// The commands of a pipeline that start in one [turn](crate::shared::turns), while other connections have turns too. Whole pipelines
-/// would keep the node from finishing the writes that it has started.
-const COMMANDS_PER_TURN: usize = 4;
 
 struct RespConnection {
     gateway: Arc<GatewayState>,
@@ -118,9 +113,8 @@ impl RespConnection {
                 self.transport.flush().await;
             }
             // One read can return thousands of commands.
-            consume_budget().await;
             commands_in_turn = if self.transport.has_input() { commands_in_turn + 1 } else { 0 };
-            if commands_in_turn >= COMMANDS_PER_TURN && self.gateway.turns.is_contended() {
+            if commands_in_turn >= self.gateway.turns.requests_per_turn() {
                 commands_in_turn = 0;
                 self.transport.wait_for(Box::pin(yield_now())).await;
             }

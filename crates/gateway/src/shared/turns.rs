@@ -16,6 +16,11 @@ use super::backlog::Backlog;
 
 /// The most connections among the ready tasks. Together they take about as long as one turn of the node's gate.
 const TURNS_MAX: u32 = 16;
+/// The requests of a pipeline that start in one turn. Whole pipelines would keep the node from finishing the writes that it has
+/// started, and shorter turns cost a lone pipeline more processor time.
+const REQUESTS_PER_TURN: usize = 8;
+/// Like [`REQUESTS_PER_TURN`], where a pipeline delays only other connections.
+const REQUESTS_PER_TURN_ON_OWN_THREAD: usize = 128;
 
 /// The queue of the connections that have work to do. Connections with threads of their own need no queue.
 #[derive(Debug)]
@@ -46,9 +51,9 @@ impl ConnectionTurns {
         }
     }
 
-    /// Returns true if a connection besides the caller has a turn.
-    pub(crate) fn is_contended(&self) -> bool {
-        self.0.as_ref().is_some_and(|turns| turns.available_permits() + 1 < TURNS_MAX as usize)
+    /// Returns the most requests that a connection may start before it lets the other tasks run.
+    pub(crate) const fn requests_per_turn(&self) -> usize {
+        if self.0.is_some() { REQUESTS_PER_TURN } else { REQUESTS_PER_TURN_ON_OWN_THREAD }
     }
 
     /// Keeps all connections waiting, as a crowd of other connections would.
