@@ -39,7 +39,10 @@ impl InProcessHandler {
         let (sender, receiver) = oneshot::channel();
         let deadline = Deadline::new(Instant::now(), request.timeout_ms());
         let mut ticket = gate.ticket(deadline, Some(gate.in_process_memory.charge(0)));
-        ticket.read = RepeatableRead::new(&request, &self.service);
+        // The response to a client in this process needs no memory of the node, so only the replicas of a get can find none.
+        if matches!(request, Request::Get { .. }) {
+            ticket.read = RepeatableRead::new(&request, &self.service);
+        }
         let reply = ClientReply::InProcess { sender, ticket };
         let submitted = match group {
             _ if listeners.closing.is_cancelled() => {
