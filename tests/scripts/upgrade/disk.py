@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import struct
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -11,6 +10,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from networks import Network, expect
+
+from preload import Preload
 
 SLOW_READS_SOURCE = Path(__file__).resolve().parents[3] / "benches/scale/slow_disk.c"
 READ_MICROSECONDS = 5000
@@ -27,11 +28,9 @@ class FaultyDisk:
 
     def __init__(self, network: Network, size_bytes: int) -> None:
         self.path = network.directory / "faulty-disk"
-        image, self.library, self._control = map(self.path.with_suffix, (".img", ".so", ".control"))
-        self.variable = f"SLOW_DISK={self._control}"
-        """A node that uses the disk needs this variable, and preloads `library`."""
-        run("cc", "-O2", "-shared", "-fPIC", "-o", self.library, SLOW_READS_SOURCE)
-        self._control.write_bytes(bytes(16))
+        self.slow_reads = Preload(SLOW_READS_SOURCE, "SLOW_DISK", network.directory)
+        """A node that uses the disk needs this library, whose setting is the delay in microseconds."""
+        image = self.path.with_suffix(".img")
         run("truncate", "--size", str(size_bytes), image)
         run("mkfs.ext4", "-q", "-m", "0", image)
         self.path.mkdir()
@@ -51,14 +50,13 @@ class FaultyDisk:
         with ThreadPoolExecutor() as executor:
             freezing = executor.submit(freeze_repeatedly)
             try:
-                self._delay_reads(READ_MICROSECONDS)
+                self.slow_reads.set(READ_MICROSECONDS)
                 yield
             finally:
                 has_ended.set()
-                self._delay_reads(0)
+                self.slow_reads.set(0)
         freezing.result()
-        _, delayed_reads = struct.unpack("2q", self._control.read_bytes())
-        expect(delayed_reads, "no read was delayed; use a dynamically linked binary")
+        expect(self.slow_reads.count(), "no read was delayed; use a dynamically linked binary")
 
     @contextmanager
     def full(self) -> Iterator[None]:
@@ -69,7 +67,3 @@ class FaultyDisk:
             os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(self.path).total)
         yield
         filler.unlink()
-
-    def _delay_reads(self, microseconds: int) -> None:
-        with self._control.open("r+b") as control:
-            control.write(struct.pack("q", microseconds))

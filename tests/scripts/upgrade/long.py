@@ -4,7 +4,6 @@ import argparse
 import itertools
 import re
 import signal
-import statistics
 import subprocess
 import threading
 import time
@@ -17,7 +16,8 @@ from networks import Network, expect, node_arguments, wait_until
 
 from disk import FaultyDisk
 from load import VALUE_BYTES, LoadProcess, Period, p99
-from machine import UsageMonitor, WallClock, request_thread
+from machine import UsageMonitor, request_thread
+from preload import Preload, environment
 from results import REST, Timeline
 from steps import CLIENTS, RESP_PORT, RETENTIONS, Release, Upgrade
 from workload import KINDS, Device, edit_note
@@ -30,7 +30,7 @@ class LongUpgrade(Upgrade):
     settling_seconds = 900
     MEMORY_MIB = 256
     PARTITIONS = 4
-    WEST = "fgh"
+    WEST = "fg"
     # This node has the faulty disk, and its own HTTP clients.
     DISK_NODE, DISK_NODE_HTTP = "b", "127.0.0.1:8004"
     # Requests may still fail for this long after a fault, until the nodes have noticed its end.
@@ -46,7 +46,7 @@ class LongUpgrade(Upgrade):
         self.key_count = self.PARTITIONS * options.keys
         self.editing = threading.Lock()
         self.disk = FaultyDisk(network, 4 * self.key_count * VALUE_BYTES + 1024 * MIB)
-        self.clock = WallClock(network)
+        self.clock_shift = Preload(Path(__file__).with_name("clock.c"), "CLOCK_SHIFT", network.directory)
         self.devices: dict[str, Device] = {}
         self.peaks_mib: dict[str, int] = {}
 
@@ -62,11 +62,10 @@ class LongUpgrade(Upgrade):
             self.observe(2 * self.minute_seconds)
         descriptors = self.most_descriptors()
         self.change_ring(13, "add d", "cluster join d", joining="d")
-        self.change_ring(15, "add e", "cluster join e", self.fault("slow disk", self.disk.slow()), "e")
-        add_zone = f"bucket set default --n 5 --yes --join {','.join(self.WEST)}"
         self.change_ring(
-            19, "add a zone, N = 5", add_zone, self.fault("full disk", self.full_disk()), self.WEST
+            16, "decommission d", "cluster decommission d", self.fault("slow disk", self.disk.slow())
         )
+        self.change_ring(19, "add e", "cluster join e", self.fault("full disk", self.full_disk()), "e")
         self.correct_clocks(23)
         self.add_to_hot_key(26)
         self.send_spike(29)
@@ -76,15 +75,17 @@ class LongUpgrade(Upgrade):
         self.change_ring(
             35, "decommission e", "cluster decommission e", self.fault("pause", self.paused("a"))
         )
-        self.change_ring(39, "add x", "cluster join x", self.fault("slow link", self.slow_link("c")), "x")
-        self.change_ring(43, "decommission x", "cluster decommission x")
+        add_zone = f"bucket set default --n 5 --yes --join {','.join(self.WEST)}"
         self.change_ring(
-            45, "decommission d", "cluster decommission d", self.fault("SIGKILL", self.killed("c"))
+            39, "add a zone, N = 5", add_zone, self.fault("slow link", self.slow_link("c")), self.WEST
         )
         self.change_ring(
-            49, "N = 3", "bucket set default --n 3 --yes", self.fault("partition", self.partitioned("af"))
+            46, "N = 3", "bucket set default --n 3 --yes", self.fault("partition", self.partitioned("af"))
         )
-        self.change_ring(54, "remove the zone", f"cluster decommission {' '.join(self.WEST)}")
+        self.change_ring(
+            50, "decommission f", "cluster decommission f", self.fault("SIGKILL", self.killed("c"))
+        )
+        self.change_ring(55, "decommission g", "cluster decommission g")
         with self.step("run three nodes"):
             self.observe(self.minute_seconds)
             self.wait_until_minute(60)
@@ -97,12 +98,11 @@ class LongUpgrade(Upgrade):
         arguments = node_arguments(machine, self.first_nodes, data=str(self.data_directory(machine)))
         zone = "west" if machine in self.WEST else "east"
         flags = f"--memory {self.MEMORY_MIB}MiB --partitions {self.PARTITIONS} --zone {zone}"
-        preloads: list[WallClock | FaultyDisk] = [self.clock]
+        preloads = [self.clock_shift]
         if machine == self.DISK_NODE:
-            preloads.append(self.disk)
+            preloads.append(self.disk.slow_reads)
             flags += f" --http {self.DISK_NODE_HTTP}"
-        libraries, variables = ":".join(str(it.library) for it in preloads), (it.variable for it in preloads)
-        return f"env LD_PRELOAD={libraries} {' '.join(variables)} {release.binary} {arguments} {flags}"
+        return f"env {environment(preloads)} {release.binary} {arguments} {flags}"
 
     def data_directory(self, machine: str) -> Path:
         return (self.disk.path if machine == self.DISK_NODE else self.network.directory) / machine
@@ -166,7 +166,7 @@ class LongUpgrade(Upgrade):
         """Sets all clocks back, and waits until the expired values that have returned expire again."""
         seconds = 90
         with self.step_at(minute, "correct the clocks"):
-            self.clock.shift(-seconds)
+            self.clock_shift.set(-seconds)
             self.observe(seconds + self.RECOVERY_SECONDS)
             for machine in self.running:
                 expect("cluster time has jumped" in self.network.log(machine), f"{machine} has kept its time")
@@ -320,7 +320,7 @@ class LongUpgrade(Upgrade):
         self.observe(0)
         samples = [sample for sample in self.timeline.samples if step.covers(sample)]
         failed = sum(bool(sample.error) for sample in samples)
-        busy = statistics.fmean(usage.busy for usage in self.timeline.monitor.between(step.start, step.end))
+        busy = self.timeline.monitor.mean("busy", (sample.due for sample in samples))
         memory = max(map(self.network.peak_mib, self.running))
         resources = (
             f"memory {memory} MiB, {self.most_descriptors()} descriptors, disk {self.most_disk_mib()} MiB"

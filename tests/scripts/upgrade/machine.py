@@ -1,31 +1,14 @@
-"""The machine of the long mode: the wall clock of its nodes, and their wait for a core or a disk."""
+"""The machine of the long mode: the use of its cores, and its nodes' wait for a core or a disk."""
 
-import struct
+import statistics
 import subprocess
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-
-from networks import Network
-
-
-class WallClock:
-    """The wall clock of the processes that preload `library` and have `variable` in their environment."""
-
-    def __init__(self, network: Network) -> None:
-        self.library, self._control = network.directory / "clock.so", network.directory / "clock.control"
-        self.variable = f"CLOCK_SHIFT={self._control}"
-        source = Path(__file__).with_name("clock.c")
-        subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", self.library, source], check=True)
-        self._control.write_bytes(bytes(8))
-
-    def shift(self, seconds: int) -> None:
-        with self._control.open("r+b") as control:
-            control.write(struct.pack("q", seconds))
 
 
 @dataclass
@@ -45,7 +28,7 @@ class UsageMonitor:
     """Records a `Usage` every second. `threads` returns the directories of the watched threads in /proc."""
 
     def __init__(self, threads: Callable[[], list[Path]]) -> None:
-        self.usages: list[Usage] = []
+        self._usages: list[Usage] = []
         self._threads = threads
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._record)
@@ -55,8 +38,11 @@ class UsageMonitor:
         self._stopping.set()
         self._thread.join()
 
-    def between(self, start: float, end: float) -> list[Usage]:
-        return [usage for usage in self.usages if start < usage.at <= end + 1]
+    def mean(self, measure: str, times: Iterable[float]) -> float:
+        """Returns the mean of a field of `Usage` over the seconds that contain any of `times`."""
+        seconds = set(map(int, times))
+        values = [getattr(usage, measure) for usage in self._usages if int(usage.at - 0.5) in seconds]
+        return statistics.fmean(values or [0])
 
     def _record(self) -> None:
         before = self._counters()
@@ -67,7 +53,7 @@ class UsageMonitor:
             )
             core_wait = max((change[name] for name in change if isinstance(name, Path)), default=0)
             busy, seconds = 1 - change["idle"] / change["ticks"], change["time"]
-            self.usages.append(Usage(time.monotonic(), busy, core_wait / seconds, change["disk"] / seconds))
+            self._usages.append(Usage(time.monotonic(), busy, core_wait / seconds, change["disk"] / seconds))
             before = now
 
     def _counters(self) -> dict[str | Path, float]:

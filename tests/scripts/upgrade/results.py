@@ -1,6 +1,5 @@
 """The results of the steady load in the long mode: its checks, its spikes of latency, and its chart."""
 
-import statistics
 from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -92,10 +91,7 @@ class Timeline:
         return intervals
 
     def _mean(self, samples: list[Sample], measure: str) -> float:
-        """Returns the mean of a field of `Usage` over the seconds in which `samples` were due."""
-        seconds = {int(sample.due) for sample in samples}
-        values = [getattr(usage, measure) for usage in self.monitor.usages if int(usage.at - 0.5) in seconds]
-        return statistics.fmean(values or [0])
+        return self.monitor.mean(measure, (sample.due for sample in samples))
 
     def _describe(self, title: str, samples: list[Sample]) -> str:
         busy, core_wait, disk_wait = (self._mean(samples, it) for it in ("busy", "core_wait", "disk_wait"))

@@ -11,7 +11,7 @@ back up the cluster. This mode runs twice, with and without a delete retention.
 
 The long mode takes an hour and 20 GiB of disk space. The cluster has four partitions of 205,000 keys, and
 each node starts with three times as much data as memory. After the upgrade, the cluster grows from three
-nodes to eight and shrinks again, during six kinds of fault. Meanwhile, all clocks are corrected, a key
+nodes to five and shrinks again, during six kinds of fault. Meanwhile, all clocks are corrected, a key
 becomes hot, the load has a spike, and a backup is restored into live data. The p99 of a steady load during a
 rebalance may be five times that at rest. This mode also checks the nodes' memory, file descriptors and disk
 space, and draws a chart.
