@@ -344,6 +344,7 @@ pub(super) async fn reconcile(
     report: &mut RepairReport,
     completed: &mut Vec<ReplicaGroup>,
 ) -> Result<(), RoundError> {
+    let view = &*repair.peers.view();
     let mut first_error = None;
     for groups in groups.chunks(ROOTS_MAX) {
         let (cutoff, differing) = match find_differing(repair, peer, cutoff, groups, completed).await? {
@@ -364,8 +365,9 @@ pub(super) async fn reconcile(
             .partition(|&group| tries_small && repair.store.synced_epoch(group).is_some());
         for size in [ExchangeSize::Small, ExchangeSize::Large] {
             let groups = std::mem::take(if size == ExchangeSize::Small { &mut small } else { &mut large });
-            let exchanges = stream::iter(groups)
-                .map(|group| async move { (group, exchange_group(repair, peer, group, cutoff, size).await) });
+            let exchanges = stream::iter(groups).map(|group| async move {
+                (group, exchange_group(repair, view, peer, group, cutoff, size).await)
+            });
             let mut exchanges = exchanges.buffer_unordered(size.concurrency());
             while let Some((group, (outcome, result))) = exchanges.next().await {
                 completed.extend(outcome.is_complete.then_some(group));
@@ -425,8 +427,12 @@ async fn find_differing(
 /// means that each side has everything that the other had. With any other cutoff, as in background rounds,
 /// the function returns after one pass over the group, even if the outcome is not complete. The next round
 /// finds any remaining differences.
+///
+/// The exchanges also end if one side is a primary in the round's `view`, but has handed the group off since. That side is deleting
+/// its keys, and would be sent all of them again.
 async fn exchange_group(
     repair: &RepairService,
+    view: &ClusterView,
     peer: NodeId,
     group: ReplicaGroup,
     cutoff: Cutoff,
@@ -437,7 +443,8 @@ async fn exchange_group(
     let mut total = ExchangeOutcome::default();
     let mut busy_retries = 0;
     let mut passes = 0;
-    loop {
+    let has_handed_off = |node| view.is_primary(group, node) && !repair.peers.view().is_primary(group, node);
+    while !has_handed_off(repair.peers.me) && !has_handed_off(peer) {
         let scope = match total.resume {
             Some(position) => ExchangeScope::DifferencesFrom(position),
             None if passes < COMPARING_PASSES_MAX => ExchangeScope::Differences,
@@ -466,6 +473,7 @@ async fn exchange_group(
             Err(error) => return (total, Err(error)),
         }
     }
+    (total, Ok(()))
 }
 
 /// Tombstone garbage collection: purges the tombstones that all primaries have seen, and whose delete

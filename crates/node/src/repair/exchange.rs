@@ -292,14 +292,15 @@ impl ExchangeContext {
     }
 
     /// Admits an exchange of `group`, unless another exchange is streaming the group's initial copy. Returns
-    /// a guard if this exchange is the initial copy.
+    /// a guard if this node's replica is incomplete, so that this exchange may be the initial copy.
     pub(super) fn admit(&self, group: ReplicaGroup) -> Result<Option<InitialCopyGuard<'_>>, ExchangeError> {
         let mut initial_copies = self.initial_copies.lock();
         if initial_copies.contains(&group) {
             return Err(ExchangeError::Busy);
         }
-        let is_first = self.store.synced_epoch(group).is_none() && self.store.keys_in(group) == 0;
-        Ok((is_first && initial_copies.insert(group)).then(|| InitialCopyGuard(self, group)))
+        // A new replica is rarely empty, because it receives the clients' writes from the start of the move.
+        let is_incomplete = self.store.synced_epoch(group).is_none();
+        Ok((is_incomplete && initial_copies.insert(group)).then(|| InitialCopyGuard(self, group)))
     }
 
     /// Prepares an exchange of `group` as of `cutoff`.

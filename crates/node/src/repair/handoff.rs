@@ -24,7 +24,8 @@ use chinwag_topology::EpochTag;
 use futures_util::stream::{self, StreamExt};
 use tokio::time::timeout;
 
-use super::anti_entropy::{background_cutoff, reconcile};
+use super::anti_entropy::{RoundError, background_cutoff, reconcile};
+use super::exchange::ExchangeError;
 use super::{RepairService, scrubber};
 use crate::background::KEYS_PER_STEP;
 use crate::cluster::view::ClusterView;
@@ -201,7 +202,10 @@ impl OwnershipHandoff<'_> {
         });
         let mut exchanges = exchanges.buffer_unordered(CONCURRENT_PEERS_MAX);
         while let Some((peer, completed, result)) = exchanges.next().await {
-            if let Err(reason) = result {
+            // A replica refuses other exchanges while it copies a group, which can take hours. That replica reports its own failures.
+            if let Err(reason) = result
+                && !matches!(reason, RoundError::Exchange(ExchangeError::Busy))
+            {
                 let member = repair.peers.view().name(peer);
                 tracing::debug!(%member, %reason, "ownership handoff with a peer failed");
                 self.failed.insert(peer, reason.to_string());

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chinwag_client::admin::IncomingTransfer;
+use chinwag_client::admin::{IncomingTransfer, RingChange};
 use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::{Latency, LinkFaults, NodeSelector};
 use chinwag_node::Config;
@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{RestartableCluster, until};
+use crate::support::{RestartableCluster, metric, until};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 const PARTITIONS: u32 = 4;
@@ -140,6 +140,55 @@ async fn status_names_the_replica_without_which_a_rebuild_cannot_finish() {
         let transfer = status.members[2].transfer.as_ref().unwrap();
         assert_eq!((transfer.seconds_remaining, &transfer.waiting_for[..]), (None, &["b".to_owned()][..]));
     }
+}
+
+#[cfg(feature = "long")]
+#[tokio::test(start_paused = true)]
+async fn join_beside_writes_and_background_rounds_copies_each_key_once() {
+    let mut cluster = loaded(|config| {
+        config.limits.repair_bandwidth = 8 << 10;
+        config.repair.anti_entropy = Some(Duration::from_secs(1));
+    })
+    .await;
+    // Background rounds ignore recent writes.
+    sleep(Duration::from_secs(20)).await;
+    cluster.add(&["d"], |config| config.placement.joins_manually = true).await;
+    delay_links(&cluster);
+    let client = cluster.client("a");
+    let write = async |number: u64| {
+        sleep(Duration::from_millis(5 * number)).await;
+        client.put(format!("new {number}"), "value").await.unwrap();
+    };
+    let join = RingChange { join: vec!["d".into()], ..RingChange::default() };
+    let admin = client.admin();
+    let (joined, ()) =
+        tokio::join!(admin.change_ring(join), stream::iter(0..200).for_each_concurrent(None, write));
+    joined.unwrap();
+    until("d has most of its keys", || keys_on(&cluster, "d") > KEYS * 2 / 3).await;
+    cluster.wait_until_stable().await;
+    sleep(Duration::from_secs(60)).await;
+    let mut bytes = 0;
+    for (_, node) in cluster.nodes.running() {
+        bytes += metric(&Client::in_process(node.in_process()), "chinwag_repair_bytes_total").await;
+    }
+    let keys = keys_on(&cluster, "d");
+    assert!(bytes < keys * VALUE_BYTES as u64 * 3 / 2, "{bytes} bytes for {keys} keys");
+}
+
+#[cfg(feature = "long")]
+#[tokio::test(start_paused = true)]
+async fn long_copy_of_a_partition_causes_no_warning() {
+    let mut cluster = loaded(|config| config.limits.repair_bandwidth = 2 << 10).await;
+    cluster.add(&["d"], |config| config.placement.joins_manually = true).await;
+    let client = cluster.client("a");
+    let change = RingChange { join: vec!["d".into()], leave: vec!["c".into()], ..RingChange::default() };
+    client.admin().change_ring(change).await.unwrap();
+    for _ in 0..24 {
+        sleep(Duration::from_secs(5)).await;
+        let warnings = client.admin().status().await.unwrap().warnings;
+        assert!(!warnings.iter().any(|warning| warning.contains("cannot finish")), "{warnings:?}");
+    }
+    assert!((KEYS / 4..KEYS).contains(&keys_on(&cluster, "d")), "{} keys", keys_on(&cluster, "d"));
 }
 
 #[cfg(feature = "long")]
