@@ -16,9 +16,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::backend::Backend;
 use super::commands::DataCommand;
+use super::error::CommandError;
 use super::execute::execute;
 use super::reply::Reply;
 use crate::shared::limits::COMMAND_TIMEOUT;
+
+/// The assumed size of a reply that did not fit in memory. Values have this limit by default.
+const REJECTED_REPLY_BYTES: usize = 1 << 20;
 
 pub(super) struct Pipeline {
     commands: FuturesOrdered<BoxFuture<'static, FinishedCommand>>,
@@ -26,6 +30,8 @@ pub(super) struct Pipeline {
     latest: BTreeMap<Bytes, CancellationToken>,
     /// When the cluster last completed a command of this connection.
     progress_at: Arc<Mutex<Instant>>,
+    /// The likely size of the next read's reply: that of the latest large reply, halved by each later reply.
+    pub(super) expected_reply_bytes: usize,
 }
 
 struct FinishedCommand {
@@ -40,6 +46,7 @@ impl Pipeline {
             commands: FuturesOrdered::new(),
             latest: BTreeMap::new(),
             progress_at: Arc::new(Instant::now().into()),
+            expected_reply_bytes: 0,
         }
     }
 
@@ -70,6 +77,10 @@ impl Pipeline {
         mut backend: Backend,
         mut memory: MemoryCharge,
     ) {
+        if matches!(&command, DataCommand::Key(_, operation, _) if operation.is_read()) {
+            // A value that finds no memory has been read in vain. The reply will replace this reservation.
+            memory.try_set(memory.bytes().max(self.expected_reply_bytes));
+        }
         let keys = command.keys();
         let finished = CancellationToken::new();
         let predecessors =
@@ -107,6 +118,11 @@ impl Pipeline {
                 self.latest.remove(&key);
             }
         }
+        let reply_bytes = match &reply {
+            Reply::Error(error) if *error == CommandError::memory_quota() => REJECTED_REPLY_BYTES,
+            reply => reply.size(),
+        };
+        self.expected_reply_bytes = reply_bytes.max(self.expected_reply_bytes / 2);
         Some(reply)
     }
 }

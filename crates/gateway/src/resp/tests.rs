@@ -14,7 +14,7 @@ use chinwag_protocol::wire::{
     WireSibling,
 };
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, advance, sleep};
 
@@ -190,6 +190,21 @@ async fn long_pipelines_are_throttled_but_do_not_time_out() {
     assert_eq!(connection.expect(&"SET a 1;".repeat(200), &"+OK ".repeat(200)).await, 200 * LATENCY);
     // The replies exceed the socket's buffer before the client begins to read.
     connection.expect(&"PING;".repeat(10_000), &"+PONG ".repeat(10_000)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pipeline_of_large_reads_waits_for_the_memory_of_their_replies() {
+    let mut connection = TestConnection::open(false);
+    let read_values = async |connection: &mut TestConnection, count| {
+        connection.send(&String::from_iter((0..count).map(|key| format!("GET {key};")))).await;
+        for _ in 0..count {
+            connection.expect("", "$1048576").await;
+            connection.stream.read_exact(&mut vec![0; (1 << 20) + 2]).await.unwrap();
+        }
+    };
+    read_values(&mut connection, 1).await;
+    read_values(&mut connection, 100).await;
+    assert_eq!(connection.node.requests.lock().len(), 101);
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
-use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge};
+use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge, SMALL_BYTES};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -198,14 +198,23 @@ impl RespTransport {
     }
 
     async fn wait_for_capacity(&mut self) {
-        while self.pipeline.len() >= PIPELINE_MAX {
+        while self.pipeline.len() >= PIPELINE_MAX || !self.pipeline.is_empty() && !self.has_memory_for_reply()
+        {
             self.advance().await;
         }
-        while self.output.buffer.len() > UNSENT_BYTES_MAX || self.output.memory.is_at_limit() {
+        while self.output.buffer.len() > UNSENT_BYTES_MAX
+            || self.output.memory.is_at_limit()
+            || self.output.buffer.len() > SMALL_BYTES && !self.has_memory_for_reply()
+        {
             self.advance().await;
             // A delay that the client causes does not count against its buffered commands.
             self.input.arrived_at = Instant::now();
         }
+    }
+
+    fn has_memory_for_reply(&self) -> bool {
+        let bytes = self.pipeline.expected_reply_bytes;
+        bytes <= SMALL_BYTES || self.memory.try_reserve(bytes).is_some()
     }
 
     fn is_idle(&self) -> bool {
