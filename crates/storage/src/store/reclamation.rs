@@ -9,7 +9,8 @@
 //!    extends only live entries, so it cannot extend these versions after its confirmation.
 //! 3. [`Store::reclaim_expired`] removes the versions.
 //!
-//! While a replica is missing, `store::expired_values` frees the values of the versions that cannot be extended.
+//! An expired value is freed even if its record cannot be purged. `store::expired_values` frees the values of the
+//! versions that cannot be extended, also while a replica is missing. A typed key is replaced by a tombstone.
 
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
@@ -20,7 +21,7 @@ use super::time_index::DuePass;
 use super::{NodeGeneration, Store, WriteError};
 use crate::engine::{ReadError, WriteBatch};
 use crate::key::StoreKey;
-use crate::version::{DotSet, KeyState, StoredSibling};
+use crate::version::{Content, DotSet, KeyState, StoredSibling};
 
 /// The versions of one key that have expired in one replica's view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +42,7 @@ pub struct ExpiredPage {
 
 impl Store {
     /// Examines the next `limit` keys of `group` of which a version has expired by `horizon_ms`, in milliseconds since
-    /// 1970. Omits a key whose record cannot be purged yet, because one of `peers` is not known to have seen it.
+    /// 1970. Omits a key whose record waits for its purge, because one of `peers` is not known to have seen it.
     /// Stops sooner after about 256 KiB of records.
     ///
     /// # Errors
@@ -58,7 +59,8 @@ impl Store {
             self.lock().visit_due((group, DuePass::Reclaim), horizon_ms, limit, |inner, key, loaded| {
                 if let Some(state) = loaded.state
                     && (inner.outlasts(&key, &state, horizon_ms)
-                        || inner.is_seen_by_all(group, peers, &state))
+                        || inner.is_seen_by_all(group, peers, &state)
+                        || inner.is_unpurgeable_typed_key(group, peers, &state))
                 {
                     keys.push(ExpiredVersions { key, dots: state.expired_dots(horizon_ms) });
                 }
@@ -81,8 +83,8 @@ impl Store {
 
     /// Removes versions whose expiry by `horizon_ms` every other replica has confirmed, if `may_purge` returns true
     /// for them. If the key has nothing else to keep, its whole record is purged under the conditions of
-    /// [`purge`](Self::purge), and the result is true. Nothing is removed if the key's expired versions have changed
-    /// since they were listed.
+    /// [`purge`](Self::purge), and the result is true. A typed key that may never meet those conditions is replaced by
+    /// a tombstone. Nothing is removed if the key's expired versions have changed since they were listed.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -98,17 +100,32 @@ impl Store {
         let old = inner.load(key)?;
         let is_unchanged = |state: &&KeyState| state.expired_dots(horizon_ms) == *dots;
         let Some(state) = old.state.as_deref().filter(is_unchanged) else { return Ok(false) };
-        if !inner.outlasts(key, state, horizon_ms) {
+        if inner.outlasts(key, state, horizon_ms) {
+            if may_purge(&state.filtered(|sibling| dots.contains(sibling.dot))) {
+                let remaining = state.without_versions(dots).into();
+                drop(inner.write(key, &old, Some(&remaining), WriteBatch::default()));
+            }
+        } else if !inner.is_unpurgeable_typed_key(inner.group_of(key), peers, state) {
             return Ok(inner.purge_record(key, &old, peers, horizon_ms, &may_purge));
-        }
-        if may_purge(&state.filtered(|sibling| dots.contains(sibling.dot))) {
-            drop(inner.write(key, &old, Some(&state.without_versions(dots).into()), WriteBatch::default()));
+        } else if may_purge(state) {
+            inner.replace_with_tombstone(key, &old, horizon_ms);
         }
         Ok(false)
     }
 }
 
 impl StoreState {
+    /// True for a typed key whose values would stay on the disk indefinitely if they waited for the purge of the record.
+    fn is_unpurgeable_typed_key(
+        &self,
+        group: ReplicaGroup,
+        peers: &[NodeGeneration],
+        state: &KeyState,
+    ) -> bool {
+        state.siblings().iter().any(|sibling| matches!(sibling.content, Content::Typed(_)))
+            && self.is_seen_by_none(group, peers, state)
+    }
+
     /// True if a key keeps its record when the versions that have expired by `horizon_ms` are removed, because the key
     /// has another value, or a delete that its bucket retains.
     fn outlasts(&self, key: &StoreKey, state: &KeyState, horizon_ms: u64) -> bool {

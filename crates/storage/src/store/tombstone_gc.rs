@@ -201,6 +201,19 @@ impl StoreState {
             && peers.iter().all(|peer| self.peer_clocks.get(group, peer).is_some_and(has_seen))
     }
 
+    /// True if the replica clocks of this store and of all `peers` are known, and each lacks a part of the context of
+    /// `state`. That part was probably lost with a disk, in which case the record can never be purged.
+    pub(super) fn is_seen_by_none(
+        &self,
+        group: ReplicaGroup,
+        peers: &[NodeGeneration],
+        state: &KeyState,
+    ) -> bool {
+        let has_gap = |clock: &DotSet| !clock.includes(state.context());
+        has_gap(self.clock(group))
+            && peers.iter().all(|peer| self.peer_clocks.get(group, peer).is_some_and(has_gap))
+    }
+
     /// Purges the record `old` of a key that has no value at `now_ms`, under the conditions of [`Store::purge`].
     /// Returns true if the record is gone.
     pub(super) fn purge_record(
@@ -215,14 +228,20 @@ impl StoreState {
             |state: &&KeyState| self.is_seen_by_all(self.group_of(key), peers, state) && may_purge(state);
         let Some(state) = old.state.as_deref().filter(is_purgeable) else { return false };
         if needs_tombstone(state, now_ms) {
-            let mut deleted = state.clone();
-            let dot = self.next_dot(key);
-            deleted.put(state.context(), dot, Content::Tombstone, self.forest.now_ms().unwrap_or(now_ms));
-            drop(self.store_coordinated(key, old, dot, DotSet::EMPTY, deleted));
+            self.replace_with_tombstone(key, old, now_ms);
             return false;
         }
         drop(self.write(key, old, None, WriteBatch::default()));
         true
+    }
+
+    /// Deletes all versions in the record `old`, as a client's delete does.
+    pub(super) fn replace_with_tombstone(&mut self, key: &StoreKey, old: &LoadedState, now_ms: u64) {
+        let Some(state) = old.state.as_deref() else { return };
+        let mut deleted = state.clone();
+        let dot = self.next_dot(key);
+        deleted.put(state.context(), dot, Content::Tombstone, self.forest.now_ms().unwrap_or(now_ms));
+        drop(self.store_coordinated(key, old, dot, DotSet::EMPTY, deleted));
     }
 }
 

@@ -133,3 +133,22 @@ fn expired_lifetimes_of_a_live_key_are_reclaimed() {
     assert_eq!(replicas.value(B), ["1"]);
     assert_eq!(replicas.state(B).siblings().len(), 2, "an entry and its subtotal");
 }
+
+#[test]
+fn expired_values_are_removed_although_a_lost_disk_prevents_the_purge() {
+    for commands in [&[Set("v", Some(5))][..], &[Add("x"), Delete, Add("y"), Expire(Some(5))]] {
+        let mut replicas = Replicas::after(&[]);
+        // No other replica receives this write, but the context of the same actor's next write includes its dot.
+        put(&replicas.stores[A], &key("lost"), None, "v");
+        for &command in commands {
+            let written = replicas.run(A, command).state;
+            [B, C].into_iter().for_each(|replica| replicas.deliver(&written, replica));
+        }
+        replicas.restart(A, Arc::new(MemoryEngine::new()));
+        replicas.now_ms = 5;
+        replicas.converge_and_purge();
+        for replica in [A, B, C] {
+            assert!(replicas.state(replica).is_deleted(), "{commands:?}: {:?}", replicas.state(replica));
+        }
+    }
+}
