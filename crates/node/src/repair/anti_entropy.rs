@@ -335,7 +335,7 @@ async fn run_round(
 
 /// Compares `groups` with `peer` as of `cutoff`, or as of the peer's cutoff if that is earlier, and repairs
 /// the groups that differ. Appends to `completed` each group in which both sides now have everything that the
-/// other had.
+/// other had. Fails with [`ExchangeError::Busy`] only if no group has another error.
 pub(super) async fn reconcile(
     repair: &RepairService,
     peer: NodeId,
@@ -346,6 +346,7 @@ pub(super) async fn reconcile(
 ) -> Result<(), RoundError> {
     let view = &*repair.peers.view();
     let mut first_error = None;
+    let mut is_busy = false;
     for groups in groups.chunks(ROOTS_MAX) {
         let (cutoff, differing) = match find_differing(repair, peer, cutoff, groups, completed).await? {
             RootComparison::Groups { differing, .. } => (cutoff, differing),
@@ -377,6 +378,7 @@ pub(super) async fn reconcile(
                 match result {
                     Ok(()) => repair.backoff.record_success(peer),
                     Err(ExchangeError::TooLarge) if size == ExchangeSize::Small => large.push(group),
+                    Err(ExchangeError::Busy) => is_busy = true,
                     Err(error) => first_error = first_error.or(Some(error)),
                 }
             }
@@ -385,7 +387,7 @@ pub(super) async fn reconcile(
     if let Some(error) = first_error.as_ref().filter(|error| error.is_interruption()) {
         repair.backoff.record_interruption(peer, &repair.peers.view().name(peer), error);
     }
-    first_error.map_or(Ok(()), |error| Err(error.into()))
+    first_error.or(is_busy.then_some(ExchangeError::Busy)).map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Asks `peer` which of `groups` differ as of `cutoff`. Appends the other groups to `equal`.

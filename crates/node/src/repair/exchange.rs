@@ -202,19 +202,19 @@ pub(super) struct ExchangeContext {
     pub(super) incoming: IncomingValues,
     /// Limits the exchanges being served to the number that one peer's round starts.
     serving_permits: Semaphore,
-    /// The replica groups whose initial copy is being streamed to this node.
-    initial_copies: Mutex<BTreeSet<ReplicaGroup>>,
+    /// The replica groups that have an [`ExclusiveExchange`].
+    exclusive_groups: Mutex<BTreeSet<ReplicaGroup>>,
     /// The epoch of the last move for which each replica group was [copied](Self::finish_copy).
     copied: Mutex<BTreeMap<ReplicaGroup, Epoch>>,
 }
 
-/// Blocks other exchanges of a replica group during its initial copy. Otherwise every primary would send the
-/// whole group.
-pub(super) struct InitialCopyGuard<'a>(&'a ExchangeContext, ReplicaGroup);
+/// Blocks other exchanges of a replica group whose local replica is incomplete. Otherwise every primary would send the
+/// missing keys.
+pub(super) struct ExclusiveExchange<'a>(&'a ExchangeContext, ReplicaGroup);
 
-impl Drop for InitialCopyGuard<'_> {
+impl Drop for ExclusiveExchange<'_> {
     fn drop(&mut self) {
-        self.0.initial_copies.lock().remove(&self.1);
+        self.0.exclusive_groups.lock().remove(&self.1);
     }
 }
 
@@ -276,7 +276,7 @@ impl ExchangeContext {
             worker,
             serving_permits,
             incoming: IncomingValues::default(),
-            initial_copies: Mutex::default(),
+            exclusive_groups: Mutex::default(),
             copied: Mutex::default(),
         }
     }
@@ -291,16 +291,16 @@ impl ExchangeContext {
         self.copied.lock().get(&group) >= Some(&epoch)
     }
 
-    /// Admits an exchange of `group`, unless another exchange is streaming the group's initial copy. Returns
-    /// a guard if this node's replica is incomplete, so that this exchange may be the initial copy.
-    pub(super) fn admit(&self, group: ReplicaGroup) -> Result<Option<InitialCopyGuard<'_>>, ExchangeError> {
-        let mut initial_copies = self.initial_copies.lock();
-        if initial_copies.contains(&group) {
+    /// Admits an exchange of `group`, unless the group has an exclusive exchange. The new exchange is exclusive if this
+    /// node's replica is incomplete.
+    pub(super) fn admit(&self, group: ReplicaGroup) -> Result<Option<ExclusiveExchange<'_>>, ExchangeError> {
+        let mut exclusive_groups = self.exclusive_groups.lock();
+        if exclusive_groups.contains(&group) {
             return Err(ExchangeError::Busy);
         }
         // A new replica is rarely empty, because it receives the clients' writes from the start of the move.
         let is_incomplete = self.store.synced_epoch(group).is_none();
-        Ok((is_incomplete && initial_copies.insert(group)).then(|| InitialCopyGuard(self, group)))
+        Ok((is_incomplete && exclusive_groups.insert(group)).then(|| ExclusiveExchange(self, group)))
     }
 
     /// Prepares an exchange of `group` as of `cutoff`.
