@@ -19,11 +19,14 @@ use crate::shared::limits::COMMAND_TIMEOUT;
 type KeyResults = BTreeMap<Bytes, CommandResult<VecDeque<OperationResult>>>;
 
 /// Executes `command`. `memory` covers the command at first, and the reply afterwards.
+///
+/// Returns the reply, and the bytes that the result has needed, even if the reply says that they were not available. That
+/// number is 0 for a transaction, whose replies are charged one by one.
 pub(super) async fn execute(
     backend: &Backend,
     command: DataCommand,
     memory: &mut MemoryCharge,
-) -> CommandResult<Reply> {
+) -> CommandResult<(Reply, usize)> {
     let is_write = command.writes_keys();
     if is_write {
         command.operations().try_for_each(|(key, _)| backend.login.require_write(&backend.database, key))?;
@@ -38,14 +41,15 @@ pub(super) async fn execute(
             if let Some(Err(error)) = results.values().next() {
                 return Err(error.clone());
             }
-            return Ok(Reply::Array(format_replies(commands, results, memory)));
+            return Ok((Reply::Array(format_replies(commands, results, memory)), 0));
         }
         DataCommand::TransactionPart(commands) => {
             let results = Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory)).await;
-            return Ok(Reply::Sequence(format_replies(commands, results, memory)));
+            return Ok((Reply::Sequence(format_replies(commands, results, memory)), 0));
         }
     };
-    if memory.try_set(reply.size()) { Ok(reply) } else { Err(quota_error(is_write)) }
+    let bytes = reply.size();
+    Ok((if memory.try_set(bytes) { reply } else { Reply::Error(quota_error(is_write)) }, bytes))
 }
 
 fn group_by_key(commands: &[DataCommand]) -> Vec<(Bytes, Vec<TypedOp>)> {

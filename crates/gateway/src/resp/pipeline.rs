@@ -16,13 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::backend::Backend;
 use super::commands::DataCommand;
-use super::error::CommandError;
 use super::execute::execute;
 use super::reply::Reply;
 use crate::shared::limits::COMMAND_TIMEOUT;
-
-/// The assumed size of a reply that did not fit in memory. Values have this limit by default.
-const REJECTED_REPLY_BYTES: usize = 1 << 20;
 
 pub(super) struct Pipeline {
     commands: FuturesOrdered<BoxFuture<'static, FinishedCommand>>,
@@ -31,11 +27,13 @@ pub(super) struct Pipeline {
     /// When the cluster last completed a command of this connection.
     progress_at: Arc<Mutex<Instant>>,
     /// The likely size of the next read's reply: that of the latest large reply, halved by each later reply.
-    pub(super) expected_reply_bytes: usize,
+    expected_reply_bytes: usize,
 }
 
 struct FinishedCommand {
     reply: Reply,
+    /// The memory that the command's result has needed, in bytes.
+    result_bytes: usize,
     keys: Vec<Bytes>,
     _memory: MemoryCharge,
 }
@@ -62,9 +60,15 @@ impl Pipeline {
     pub(super) fn push_reply(&mut self, reply: Reply, memory: MemoryCharge) {
         self.commands.push_back(Box::pin(ready(FinishedCommand {
             reply,
+            result_bytes: 0,
             keys: Vec::new(),
             _memory: memory,
         })));
+    }
+
+    /// Grows `memory` to the likely size of a read's reply. Returns false if that much memory is not available.
+    pub(super) fn try_reserve_reply(&self, memory: &mut MemoryCharge) -> bool {
+        memory.try_set(memory.bytes().max(self.expected_reply_bytes))
     }
 
     /// Appends a command.
@@ -77,10 +81,6 @@ impl Pipeline {
         mut backend: Backend,
         mut memory: MemoryCharge,
     ) {
-        if matches!(&command, DataCommand::Key(_, operation, _) if operation.is_read()) {
-            // A value that finds no memory has been read in vain. The reply will replace this reservation.
-            memory.try_set(memory.bytes().max(self.expected_reply_bytes));
-        }
         let keys = command.keys();
         let finished = CancellationToken::new();
         let predecessors =
@@ -96,12 +96,12 @@ impl Pipeline {
             finished.cancel();
             let now = Instant::now();
             backend.gateway.metrics.resp_duration.observe(now - queued_at);
-            let reply = result.unwrap_or_else(Reply::Error);
+            let (reply, result_bytes) = result.unwrap_or_else(|error| (Reply::Error(error), 0));
             if !reply.reports_outage() {
                 *progress_at.lock() = now;
             }
             backend.state.refusals.record(&backend.gateway.metrics, backend.command, &reply);
-            FinishedCommand { reply, keys, _memory: memory }
+            FinishedCommand { reply, result_bytes, keys, _memory: memory }
         }));
     }
 
@@ -112,17 +112,13 @@ impl Pipeline {
 
     /// Runs the commands until the oldest has a reply. Returns `None` if there is no command. Cancel safe.
     pub(super) async fn next_reply(&mut self) -> Option<Reply> {
-        let FinishedCommand { reply, keys, .. } = self.commands.next().await?;
+        let FinishedCommand { reply, result_bytes, keys, .. } = self.commands.next().await?;
         for key in keys {
             if self.latest.get(&key).is_some_and(CancellationToken::is_cancelled) {
                 self.latest.remove(&key);
             }
         }
-        let reply_bytes = match &reply {
-            Reply::Error(error) if *error == CommandError::memory_quota() => REJECTED_REPLY_BYTES,
-            reply => reply.size(),
-        };
-        self.expected_reply_bytes = reply_bytes.max(self.expected_reply_bytes / 2);
+        self.expected_reply_bytes = result_bytes.max(self.expected_reply_bytes / 2);
         Some(reply)
     }
 }

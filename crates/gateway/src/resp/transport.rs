@@ -151,8 +151,13 @@ impl RespTransport {
     }
 
     /// Starts a command that occupies `size` bytes.
-    pub(super) async fn start(&mut self, command: DataCommand, backend: Backend, size: usize) {
-        self.pipeline.push_command(command, backend, self.charge(size));
+    pub(super) async fn start(&mut self, command: DataCommand, mut backend: Backend, size: usize) {
+        let mut memory = self.charge(size);
+        if matches!(&command, DataCommand::Key(_, operation, _) if operation.is_read()) {
+            self.reserve_reply(&mut memory).await;
+            backend.deadline = backend.deadline.max(self.deadline());
+        }
+        self.pipeline.push_command(command, backend, memory);
         self.wait_for_capacity().await;
     }
 
@@ -198,23 +203,32 @@ impl RespTransport {
     }
 
     async fn wait_for_capacity(&mut self) {
-        while self.pipeline.len() >= PIPELINE_MAX || !self.pipeline.is_empty() && !self.has_memory_for_reply()
-        {
+        while self.pipeline.len() >= PIPELINE_MAX {
             self.advance().await;
         }
-        while self.output.buffer.len() > UNSENT_BYTES_MAX
-            || self.output.memory.is_at_limit()
-            || self.output.buffer.len() > SMALL_BYTES && !self.has_memory_for_reply()
-        {
-            self.advance().await;
-            // A delay that the client causes does not count against its buffered commands.
-            self.input.arrived_at = Instant::now();
+        while self.output.buffer.len() > UNSENT_BYTES_MAX || self.output.memory.is_at_limit() {
+            self.wait_for_client().await;
         }
     }
 
-    fn has_memory_for_reply(&self) -> bool {
-        let bytes = self.pipeline.expected_reply_bytes;
-        bytes <= SMALL_BYTES || self.memory.try_reserve(bytes).is_some()
+    /// Reserves the memory for the reply to a read, because a value that finds no memory has been read in vain. Waits
+    /// only for memory that this connection holds.
+    async fn reserve_reply(&mut self, memory: &mut MemoryCharge) {
+        while !self.pipeline.try_reserve_reply(memory) {
+            if !self.pipeline.is_empty() {
+                self.advance().await;
+            } else if self.output.buffer.len() > SMALL_BYTES {
+                self.wait_for_client().await;
+            } else {
+                break;
+            }
+        }
+    }
+
+    /// Like [`advance`](Self::advance), but the delay does not count against the client's buffered commands.
+    async fn wait_for_client(&mut self) {
+        self.advance().await;
+        self.input.arrived_at = Instant::now();
     }
 
     fn is_idle(&self) -> bool {
