@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::backend::{Backend, OperationResult};
 use super::commands::DataCommand;
 use super::error::{CommandError, CommandResult};
-use super::multi_key::{apply_each, charge, combine, concurrency};
+use super::multi_key::{apply_each, charge, combine, concurrency, quota_error};
 use super::reply::Reply;
 use crate::shared::limits::COMMAND_TIMEOUT;
 
@@ -37,15 +37,17 @@ pub(super) async fn execute(
         DataCommand::Keys(operations, format) => format(apply_each(backend, operations, memory).await?)?,
         DataCommand::Keyspace(command) => Box::pin(command.execute(backend.clone(), memory)).await?,
         DataCommand::Transaction(commands) => {
-            let results = Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory)).await;
+            let results =
+                Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory, is_write)).await;
             if let Some(Err(error)) = results.values().next() {
                 return Err(error.clone());
             }
-            return Ok((Reply::Array(format_replies(commands, results, memory)), 0));
+            return Ok((Reply::Array(format_replies(commands, results, memory, is_write)), 0));
         }
         DataCommand::TransactionPart(commands) => {
-            let results = Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory)).await;
-            return Ok((Reply::Sequence(format_replies(commands, results, memory)), 0));
+            let results =
+                Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory, is_write)).await;
+            return Ok((Reply::Sequence(format_replies(commands, results, memory, is_write)), 0));
         }
     };
     let bytes = reply.size();
@@ -66,6 +68,7 @@ async fn apply_by_key(
     mut backend: Backend,
     by_key: Vec<(Bytes, Vec<TypedOp>)>,
     memory: &mut MemoryCharge,
+    is_write: bool,
 ) -> KeyResults {
     let mut all_results = KeyResults::new();
     for chunk in by_key.chunks(concurrency(&backend)) {
@@ -78,7 +81,7 @@ async fn apply_by_key(
             // The only result of a key that is not written serves all of its reads.
             let results = results.map(|results| {
                 let results = results.into_iter().cycle().take(operations.len());
-                results.map(|result| charge(result?, memory)).collect()
+                results.map(|result| charge(result?, memory, is_write)).collect()
             });
             all_results.insert(key.clone(), results);
         }
@@ -102,6 +105,7 @@ fn format_replies(
     commands: Vec<DataCommand>,
     mut results: KeyResults,
     memory: &mut MemoryCharge,
+    is_write: bool,
 ) -> Vec<Reply> {
     let mut next_result = |key: &Bytes| match results.get_mut(key) {
         Some(Err(error)) => Err(error.clone()),
@@ -109,12 +113,12 @@ fn format_replies(
         None => Err(CommandError::unexpected_response()),
     };
     let format = |command: DataCommand| {
-        let is_write = command.writes_keys();
+        let writes_keys = command.writes_keys();
         let reply = match command {
             DataCommand::Constant(reply) => reply,
             DataCommand::Key(key, _, format) => format(next_result(&key))?,
             DataCommand::Keys(operations, format) => {
-                format(combine(operations.iter().map(|(key, _)| next_result(key)).collect(), is_write)?)?
+                format(combine(operations.iter().map(|(key, _)| next_result(key)).collect(), writes_keys)?)?
             }
             DataCommand::Keyspace(_) | DataCommand::Transaction(_) | DataCommand::TransactionPart(_) => {
                 return Err(TypedError::Unsupported.into());
@@ -123,10 +127,4 @@ fn format_replies(
         if memory.try_add(reply.size()) { Ok(reply) } else { Err(quota_error(is_write)) }
     };
     commands.into_iter().map(format).map(|reply| reply.unwrap_or_else(Reply::Error)).collect()
-}
-
-/// Returns the error for a reply that exceeds the memory quota.
-fn quota_error(is_write: bool) -> CommandError {
-    let error = CommandError::memory_quota();
-    if is_write { error.after_write() } else { error }
 }

@@ -25,7 +25,7 @@ pub(super) async fn apply_each(
         .buffered(concurrency(backend));
     let mut charged = Vec::new();
     while let Some(result) = results.next().await {
-        match result.and_then(|reply| charge(reply, memory)) {
+        match result.and_then(|reply| charge(reply, memory, is_write)) {
             // The other writes must finish before a later command on their keys starts.
             Err(error) if !is_write => return Err(error),
             result => charged.push(result),
@@ -49,11 +49,19 @@ pub(super) fn combine(results: Vec<OperationResult>, is_write: bool) -> CommandR
     replies.map_err(|error| if may_be_applied { error.after_write() } else { error })
 }
 
-pub(super) fn charge(reply: TypedReply, memory: &mut MemoryCharge) -> OperationResult {
+/// Adds the value in `reply` to `memory`. See [`quota_error`] for `is_write`.
+pub(super) fn charge(reply: TypedReply, memory: &mut MemoryCharge, is_write: bool) -> OperationResult {
     match &reply {
         TypedReply::Value(Some(value), _) if !memory.try_add(value.memory_size()) => {
-            Err(CommandError::memory_quota())
+            Err(quota_error(is_write))
         }
         _ => Ok(reply),
     }
+}
+
+/// Returns the error for a result that exceeds the memory quota. `is_write` is true if the command, or the transaction to
+/// which it belongs, has written, so that a repetition may have another result.
+pub(super) fn quota_error(is_write: bool) -> CommandError {
+    let error = CommandError::memory_quota();
+    if is_write { error.after_write() } else { error }
 }

@@ -299,6 +299,14 @@ async fn connection_closes_when_its_credential_expires_or_is_revoked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_that_finds_no_memory_is_not_to_be_repeated_if_its_transaction_has_written() {
+    let read = format!("MGET{};", String::from_iter((0..100).map(|key| format!(" {key}"))));
+    let mut connection = TestConnection::open(false);
+    connection.expect(&format!("MULTI; {read} EXEC;"), "+OK +QUEUED *1 -TRYAGAIN").await;
+    connection.expect(&format!("MULTI; {read} SET 0 1; EXEC;"), "+OK +QUEUED +QUEUED *2 -UNKNOWN +OK").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn slow_client_is_limited_and_disconnected() {
     assert_eq!(TestConnection::open(false).expect("*1;$4;PI", "-ERR closed").await, TRANSFER_TIMEOUT);
     let mut connection = TestConnection::open(false);
