@@ -30,7 +30,8 @@ class LongUpgrade(Upgrade):
     settling_seconds = 900
     MEMORY_MIB = 256
     PARTITIONS = 4
-    WEST = "fg"
+    # The only node of the second zone. Two cores are saturated by five nodes, even without a rebalance.
+    WEST = "f"
     # This node has the faulty disk, and its own HTTP clients.
     DISK_NODE, DISK_NODE_HTTP = "b", "127.0.0.1:8004"
     # Requests may still fail for this long after a fault, until the nodes have noticed its end.
@@ -73,30 +74,32 @@ class LongUpgrade(Upgrade):
         # The departure of a node resets the watches, which would correct a wrong mirror.
         self.check_mirrors()
         self.change_ring(
-            35, "decommission e", "cluster decommission e", self.fault("pause", self.paused("a"))
+            34, "decommission e", "cluster decommission e", self.fault("pause", self.paused("a"))
         )
-        add_zone = f"bucket set default --n 5 --yes --join {','.join(self.WEST)}"
+        add_zone = f"bucket set default --n 4 --yes --join {self.WEST}"
         self.change_ring(
-            39, "add a zone, N = 5", add_zone, self.fault("slow link", self.slow_link("c")), self.WEST
-        )
-        self.change_ring(
-            46, "N = 3", "bucket set default --n 3 --yes", self.fault("partition", self.partitioned("af"))
+            41, "add a zone, N = 4", add_zone, self.fault("slow link", self.slow_link("c")), self.WEST
         )
         self.change_ring(
-            50, "decommission f", "cluster decommission f", self.fault("SIGKILL", self.killed("c"))
+            48, "N = 3", "bucket set default --n 3 --yes", self.fault("partition", self.partitioned("af"))
         )
-        self.change_ring(55, "decommission g", "cluster decommission g")
+        self.change_ring(
+            53, "decommission f", "cluster decommission f", self.fault("SIGKILL", self.killed("c"))
+        )
         with self.step("run three nodes"):
             self.observe(self.minute_seconds)
             self.wait_until_minute(60)
         self.check_data()
         self.check_mirrors()
-        self.check_resources(descriptors)
-        self.timeline.check()
+        # Both checks print their figures, which take an hour to measure again.
+        try:
+            self.check_resources(descriptors)
+        finally:
+            self.timeline.check()
 
     def node_line(self, machine: str, release: Release) -> str:
         arguments = node_arguments(machine, self.first_nodes, data=str(self.data_directory(machine)))
-        zone = "west" if machine in self.WEST else "east"
+        zone = "west" if machine == self.WEST else "east"
         flags = f"--memory {self.MEMORY_MIB}MiB --partitions {self.PARTITIONS} --zone {zone}"
         preloads = [self.clock_shift]
         if machine == self.DISK_NODE:

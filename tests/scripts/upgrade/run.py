@@ -11,10 +11,10 @@ back up the cluster. This mode runs twice, with and without a delete retention.
 
 The long mode takes an hour and 20 GiB of disk space. The cluster has four partitions of 205,000 keys, and
 each node starts with three times as much data as memory. After the upgrade, the cluster grows from three
-nodes to five and shrinks again, during six kinds of fault. Meanwhile, all clocks are corrected, a key
-becomes hot, the load has a spike, and a backup is restored into live data. The p99 of a steady load during a
-rebalance may be five times that at rest. This mode also checks the nodes' memory, file descriptors and disk
-space, and draws a chart.
+nodes to four and shrinks again, three times, during six kinds of fault. Meanwhile, all clocks are corrected,
+a key becomes hot, the load has a spike, and a backup is restored into live data. The p99 of a steady load
+during a rebalance may be five times that at rest. This mode also checks the nodes' memory, file descriptors
+and disk space, and draws a chart.
 
 Without OLD_BINARY, the script builds 0.4.0. The script needs what ../networks.py needs, the Git history, and
 `pip install ./clients/python redis matplotlib`. The long mode also needs a C compiler, loop devices, curl,
