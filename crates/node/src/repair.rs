@@ -170,7 +170,7 @@ impl RepairService {
         scope: ExchangeScope,
         size: ExchangeSize,
     ) -> Result<ExchangeOutcome, ExchangeError> {
-        let _initial_copy = self.exchanges.admit(group)?;
+        let _exclusive = self.exchanges.admit(group)?;
         let epoch_tag = self.peers.view().epoch_tag(group);
         let opening = self.exchanges.prepare(group, cutoff, size).await?;
         let frame = opening.opening_frame(epoch_tag);

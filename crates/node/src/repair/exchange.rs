@@ -416,7 +416,7 @@ impl ExchangeContext {
         };
         stream.bytes_max = size.bytes_max();
         let role = on_clock(group, epoch_tag, from, &clock).ok_or(RpcError::EpochMismatch)?;
-        let (Ok(_permit), Ok(_initial_copy)) =
+        let (Ok(_permit), Ok(_exclusive)) =
             (self.serving_permits.try_acquire_many(size.permits()), self.admit(group))
         else {
             return stream.send(&ExchangeFrame::Busy).await;
