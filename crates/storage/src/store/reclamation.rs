@@ -21,7 +21,7 @@ use super::time_index::DuePass;
 use super::{NodeGeneration, Store, WriteError};
 use crate::engine::{ReadError, WriteBatch};
 use crate::key::StoreKey;
-use crate::version::{Content, DotSet, KeyState, StoredSibling};
+use crate::version::{DotSet, KeyState, StoredSibling};
 
 /// The versions of one key that have expired in one replica's view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,8 +59,7 @@ impl Store {
             self.lock().visit_due((group, DuePass::Reclaim), horizon_ms, limit, |inner, key, loaded| {
                 if let Some(state) = loaded.state
                     && (inner.outlasts(&key, &state, horizon_ms)
-                        || inner.is_seen_by_all(group, peers, &state)
-                        || inner.is_unpurgeable_typed_key(group, peers, &state))
+                        || inner.removal_of(group, peers, &state, horizon_ms).is_some())
                 {
                     keys.push(ExpiredVersions { key, dots: state.expired_dots(horizon_ms) });
                 }
@@ -100,32 +99,18 @@ impl Store {
         let old = inner.load(key)?;
         let is_unchanged = |state: &&KeyState| state.expired_dots(horizon_ms) == *dots;
         let Some(state) = old.state.as_deref().filter(is_unchanged) else { return Ok(false) };
-        if inner.outlasts(key, state, horizon_ms) {
-            if may_purge(&state.filtered(|sibling| dots.contains(sibling.dot))) {
-                let remaining = state.without_versions(dots).into();
-                drop(inner.write(key, &old, Some(&remaining), WriteBatch::default()));
-            }
-        } else if !inner.is_unpurgeable_typed_key(inner.group_of(key), peers, state) {
+        if !inner.outlasts(key, state, horizon_ms) {
             return Ok(inner.purge_record(key, &old, peers, horizon_ms, &may_purge));
-        } else if may_purge(state) {
-            inner.replace_with_tombstone(key, &old, horizon_ms);
+        }
+        if may_purge(&state.filtered(|sibling| dots.contains(sibling.dot))) {
+            let remaining = state.without_versions(dots).into();
+            drop(inner.write(key, &old, Some(&remaining), WriteBatch::default()));
         }
         Ok(false)
     }
 }
 
 impl StoreState {
-    /// True for a typed key whose values would stay on the disk indefinitely if they waited for the purge of the record.
-    fn is_unpurgeable_typed_key(
-        &self,
-        group: ReplicaGroup,
-        peers: &[NodeGeneration],
-        state: &KeyState,
-    ) -> bool {
-        state.siblings().iter().any(|sibling| matches!(sibling.content, Content::Typed(_)))
-            && self.is_seen_by_none(group, peers, state)
-    }
-
     /// True if a key keeps its record when the versions that have expired by `horizon_ms` are removed, because the key
     /// has another value, or a delete that its bucket retains.
     fn outlasts(&self, key: &StoreKey, state: &KeyState, horizon_ms: u64) -> bool {

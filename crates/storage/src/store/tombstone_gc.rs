@@ -188,34 +188,38 @@ impl StoreState {
         Ok(LoadedState::default())
     }
 
-    /// True if the replica clocks of this store and of all `peers` are known to include the context of `state`.
-    pub(super) fn is_seen_by_all(
+    /// Decides what becomes of the record of a key that has no value at `now_ms`. Returns `None` if the record must wait.
+    pub(super) fn removal_of(
         &self,
         group: ReplicaGroup,
         peers: &[NodeGeneration],
         state: &KeyState,
-    ) -> bool {
-        without_rule!(PurgeOnlyWhenSeenByAll, return true);
+        now_ms: u64,
+    ) -> Option<Removal> {
         let has_seen = |clock: &DotSet| clock.includes(state.context());
-        has_seen(self.clock(group))
-            && peers.iter().all(|peer| self.peer_clocks.get(group, peer).is_some_and(has_seen))
+        let is_seen_by_all = self.all_clocks_satisfy(group, peers, has_seen);
+        without_rule!(PurgeOnlyWhenSeenByAll, let is_seen_by_all = true);
+        if is_seen_by_all {
+            return Some(if needs_tombstone(state, now_ms) { Removal::Tombstone } else { Removal::Purge });
+        }
+        // A dot that no replica has seen was probably lost with a disk, in which case the record can never be purged.
+        (has_typed_values(state) && self.all_clocks_satisfy(group, peers, |clock| !has_seen(clock)))
+            .then_some(Removal::Tombstone)
     }
 
-    /// True if the replica clocks of this store and of all `peers` are known, and each lacks a part of the context of
-    /// `state`. That part was probably lost with a disk, in which case the record can never be purged.
-    pub(super) fn is_seen_by_none(
+    /// True if the replica clocks of this store and of all `peers` are known, and each satisfies `condition`.
+    fn all_clocks_satisfy(
         &self,
         group: ReplicaGroup,
         peers: &[NodeGeneration],
-        state: &KeyState,
+        condition: impl Fn(&DotSet) -> bool,
     ) -> bool {
-        let has_gap = |clock: &DotSet| !clock.includes(state.context());
-        has_gap(self.clock(group))
-            && peers.iter().all(|peer| self.peer_clocks.get(group, peer).is_some_and(has_gap))
+        condition(self.clock(group))
+            && peers.iter().all(|peer| self.peer_clocks.get(group, peer).is_some_and(&condition))
     }
 
-    /// Purges the record `old` of a key that has no value at `now_ms`, under the conditions of [`Store::purge`].
-    /// Returns true if the record is gone.
+    /// Applies the [removal](Self::removal_of) of the record `old`, if `may_purge` returns true for its state. Returns
+    /// true if the record is gone.
     pub(super) fn purge_record(
         &mut self,
         key: &StoreKey,
@@ -224,25 +228,37 @@ impl StoreState {
         now_ms: u64,
         may_purge: &dyn Fn(&KeyState) -> bool,
     ) -> bool {
-        let is_purgeable =
-            |state: &&KeyState| self.is_seen_by_all(self.group_of(key), peers, state) && may_purge(state);
-        let Some(state) = old.state.as_deref().filter(is_purgeable) else { return false };
-        if needs_tombstone(state, now_ms) {
-            self.replace_with_tombstone(key, old, now_ms);
-            return false;
+        let Some(state) = old.state.as_deref() else { return false };
+        match self.removal_of(self.group_of(key), peers, state, now_ms).filter(|_| may_purge(state)) {
+            None => false,
+            Some(Removal::Purge) => {
+                drop(self.write(key, old, None, WriteBatch::default()));
+                true
+            }
+            Some(Removal::Tombstone) => {
+                let mut deleted = state.clone();
+                let dot = self.next_dot(key);
+                deleted.put(state.context(), dot, Content::Tombstone, self.forest.now_ms().unwrap_or(now_ms));
+                drop(self.store_coordinated(key, old, dot, DotSet::EMPTY, deleted));
+                false
+            }
         }
-        drop(self.write(key, old, None, WriteBatch::default()));
-        true
     }
+}
 
-    /// Deletes all versions in the record `old`, as a client's delete does.
-    pub(super) fn replace_with_tombstone(&mut self, key: &StoreKey, old: &LoadedState, now_ms: u64) {
-        let Some(state) = old.state.as_deref() else { return };
-        let mut deleted = state.clone();
-        let dot = self.next_dot(key);
-        deleted.put(state.context(), dot, Content::Tombstone, self.forest.now_ms().unwrap_or(now_ms));
-        drop(self.store_coordinated(key, old, dot, DotSet::EMPTY, deleted));
-    }
+/// What becomes of the record of a key that has no value.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Removal {
+    /// The record is removed.
+    Purge,
+    /// All versions of the record are deleted, as by a client's delete.
+    Tombstone,
+}
+
+/// True for a typed key that still stores expired values. Only a tombstone frees those values before the purge.
+fn has_typed_values(state: &KeyState) -> bool {
+    state.expiry_times_ms().next().is_some()
+        && state.siblings().iter().any(|sibling| matches!(sibling.content, Content::Typed(_)))
 }
 
 /// True for a typed key that has no value, although some of its siblings have not expired by their own times.
