@@ -31,23 +31,23 @@ pub(super) async fn execute(
     if is_write {
         command.operations().try_for_each(|(key, _)| backend.login.require_write(&backend.database, key))?;
     }
+    let is_whole_transaction = matches!(command, DataCommand::Transaction(_));
     let reply = match command {
         DataCommand::Constant(reply) => reply,
         DataCommand::Key(key, operation, format) => format(backend.apply(key, operation).await)?,
         DataCommand::Keys(operations, format) => format(apply_each(backend, operations, memory).await?)?,
         DataCommand::Keyspace(command) => Box::pin(command.execute(backend.clone(), memory)).await?,
-        DataCommand::Transaction(commands) => {
+        DataCommand::Transaction(commands) | DataCommand::TransactionPart(commands) => {
             let results =
                 Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory, is_write)).await;
-            if let Some(Err(error)) = results.values().next() {
+            if is_whole_transaction && let Some(Err(error)) = results.values().next() {
                 return Err(error.clone());
             }
-            return Ok((Reply::Array(format_replies(commands, results, memory, is_write)), 0));
-        }
-        DataCommand::TransactionPart(commands) => {
-            let results =
-                Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory, is_write)).await;
-            return Ok((Reply::Sequence(format_replies(commands, results, memory, is_write)), 0));
+            let replies = format_replies(commands, results, memory, is_write);
+            return Ok((
+                if is_whole_transaction { Reply::Array(replies) } else { Reply::Sequence(replies) },
+                0,
+            ));
         }
     };
     let bytes = reply.size();

@@ -154,8 +154,7 @@ impl RespTransport {
     pub(super) async fn start(&mut self, command: DataCommand, mut backend: Backend, size: usize) {
         let mut memory = self.charge(size);
         if matches!(&command, DataCommand::Key(_, operation, _) if operation.is_read()) {
-            self.reserve_reply(&mut memory).await;
-            backend.deadline = backend.deadline.max(self.deadline());
+            self.reserve_reply(&mut memory, &mut backend.deadline).await;
         }
         self.pipeline.push_command(command, backend, memory);
         self.wait_for_capacity().await;
@@ -212,8 +211,8 @@ impl RespTransport {
     }
 
     /// Reserves the memory for the reply to a read, because a value that finds no memory has been read in vain. Waits
-    /// only for memory that this connection holds.
-    async fn reserve_reply(&mut self, memory: &mut MemoryCharge) {
+    /// only for memory that this connection holds, and extends the read's `deadline` as for a command that is still buffered.
+    async fn reserve_reply(&mut self, memory: &mut MemoryCharge, deadline: &mut Instant) {
         while !self.pipeline.try_reserve_reply(memory) {
             if !self.pipeline.is_empty() {
                 self.advance().await;
@@ -222,6 +221,7 @@ impl RespTransport {
             } else {
                 break;
             }
+            *deadline = self.deadline().max(*deadline);
         }
     }
 
