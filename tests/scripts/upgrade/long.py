@@ -30,7 +30,7 @@ class LongUpgrade(Upgrade):
     settling_seconds = 900
     MEMORY_MIB = 256
     PARTITIONS = 4
-    # The only node of the second zone. Two cores are saturated by five nodes, even without a rebalance.
+    # The only node of the second zone, which keeps the cluster at four nodes for a machine with two cores.
     WEST = "f"
     # This node has the faulty disk, and its own HTTP clients.
     DISK_NODE, DISK_NODE_HTTP = "b", "127.0.0.1:8004"
@@ -244,7 +244,7 @@ class LongUpgrade(Upgrade):
         title: str,
         arguments: str,
         fault: AbstractContextManager[None] | None = None,
-        joining: str = "",
+        joining: str | None = None,
     ) -> None:
         """Runs a rebalance, and injects `fault` into its first two minutes."""
 
@@ -253,8 +253,8 @@ class LongUpgrade(Upgrade):
             return change.poll() is not None
 
         with self.step_at(minute, title):
-            for machine in joining:
-                self.start(machine, self.new)
+            if joining:
+                self.start(joining, self.new)
             change, began = self.begin_change(arguments), time.monotonic()
             if fault:
                 with fault:
