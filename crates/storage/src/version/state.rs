@@ -114,7 +114,8 @@ impl NewSiblings {
 }
 
 /// One of a key's concurrent versions.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::derived_hash_with_manual_eq, reason = "`eq` compares all fields")]
 pub struct StoredSibling {
     /// The version's unique id.
     pub dot: Dot,
@@ -127,6 +128,16 @@ pub struct StoredSibling {
     pub dependencies: Bytes,
     /// The record by which repeated writes are recognized. Most versions have none.
     pub lineage: Option<Arc<WriteLineage>>,
+}
+
+impl PartialEq for StoredSibling {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { dot, written, content, dependencies, lineage } = self;
+        // Empty `Bytes` have an unmapped address, on which glibc's `memcmp` for AVX-512 is about 70 times slower.
+        let are_both_independent = dependencies.is_empty() && other.dependencies.is_empty();
+        (dot, written, content, lineage) == (&other.dot, &other.written, &other.content, &other.lineage)
+            && (are_both_independent || *dependencies == other.dependencies)
+    }
 }
 
 /// The siblings of a key, stored inline in the common case of one.
