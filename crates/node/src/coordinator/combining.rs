@@ -5,8 +5,10 @@
 //! fields then become a single write. The shared read begins after all of them have arrived, so each one observes what it would
 //! have observed alone.
 //!
-//! A slow replica must not delay the writes that do not need it. The next write therefore starts at the latest after the key's
-//! *pause*, which grows with the key's size.
+//! A slow replica must not delay the writes that do not need it. The next write therefore waits for its predecessor at most for
+//! the key's *pause*, which grows with the key's size. A key with many writers then stays idle for a further pause. That pause
+//! does not overlap the predecessor, because a slow or busy machine would otherwise have no idle time, and would split the
+//! writers into ever smaller groups.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -34,7 +36,7 @@ const PAUSE_PER_KIB: Duration = Duration::from_micros(96);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// A write does not wait unless it has this many times the pause left.
 const PAUSES_IN_TIMEOUT_MIN: u32 = 16;
-/// After a combined write with this many parts, the next writes gather for the whole pause.
+/// After a combined write with this many parts, the next writes gather for a further pause.
 const CROWD_MIN: usize = 8;
 /// A put of a smaller value waits only if its key is already busy.
 const LARGE_VALUE_BYTES: usize = 16 << 10;
@@ -240,10 +242,13 @@ impl Coordinator {
                 holder.with(|busy| (busy.pause, busy.drained.clone(), busy.holders > 1));
             if pause < TIMER_RESOLUTION {
                 yield_now().await;
-            } else if is_crowded {
-                sleep(pause).await;
-            } else if has_write_in_flight {
-                timeout(pause, drained.notified()).await.ok();
+            } else {
+                if has_write_in_flight {
+                    timeout(pause, drained.notified()).await.ok();
+                }
+                if is_crowded {
+                    sleep(pause).await;
+                }
             }
             let groups = holder.with(BusyKey::take_turn);
             is_crowded = groups.iter().any(|(_, others)| others.len() + 1 >= CROWD_MIN);

@@ -235,6 +235,27 @@ async fn concurrent_writes_of_a_large_set_share_their_work_and_keep_their_replie
 }
 
 #[tokio::test(start_paused = true)]
+async fn writers_of_a_hot_set_stay_in_one_group_if_a_write_outlasts_the_pause() {
+    let cluster = typed_cluster().await;
+    let client = gateway_client(&cluster);
+    client.add_members("set", (0..1000).map(|member| member.to_string())).await.unwrap();
+    // A write takes 20 ms, and the pause is about 15 ms.
+    set_round_trip(&cluster, "a", "bc", 10);
+    let writer = async |number: u64| {
+        sleep(Duration::from_millis(number)).await;
+        let mut dots = Vec::new();
+        for _ in 0..20 {
+            dots.push(client.apply("set", [TypedOp::AddMembers(vec!["0".into()])]).await.unwrap().dot);
+        }
+        dots
+    };
+    let dots = join_all((0..24).map(writer)).await;
+    let writes = BTreeSet::from_iter(dots.into_iter().flatten());
+    // Two groups would need 40 writes. The writers need a few rounds to gather.
+    assert!(writes.len() < 30, "{}", writes.len());
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_of_a_large_key_wait_for_each_other_but_not_for_a_slow_replica() {
     let cluster = typed_cluster().await;
     let client = gateway_client(&cluster).consistency(Consistency::All);
