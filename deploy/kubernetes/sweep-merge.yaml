@@ -11,7 +11,7 @@ spec:
       securityContext: { runAsNonRoot: true, fsGroup: 65532, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: merge
-          image: chinwag:0.4.0-study
+          image: chinwag:0.5.0-study
           args: [experiment, merge, /results/shards, --out=/results/report]
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
           volumeMounts:

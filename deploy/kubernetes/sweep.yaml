@@ -25,7 +25,7 @@ spec:
       securityContext: { runAsNonRoot: true, fsGroup: 65532, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: sweep
-          image: chinwag:0.4.0-study
+          image: chinwag:0.5.0-study
           args:
             - experiment
             - sweep
