@@ -80,7 +80,7 @@ async fn node_refuses_a_data_directory_below_version_0_4_and_changes_no_byte() {
 }
 
 #[tokio::test]
-async fn node_starts_on_the_data_directory_of_each_release_at_version_0_4() {
+async fn node_starts_on_the_data_directory_of_each_release_from_version_0_4() {
     for release in releases() {
         let archive = if release.join(RAISED).exists() { RAISED } else { "data.tar.gz" };
         let mut cluster = with_data_directory(&release.join(archive)).await;
@@ -89,7 +89,7 @@ async fn node_starts_on_the_data_directory_of_each_release_at_version_0_4() {
         assert_has_the_written_data(&cluster, &release).await;
         let status = cluster.run("a", &["cluster", "status"]).await.stdout;
         let can_upgrade = String::from_utf8_lossy(&status).contains("run `chinwag cluster upgrade`");
-        assert!(can_upgrade);
+        assert_eq!(can_upgrade, !release.ends_with("0.5.0"));
         assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.5"));
     }
 }
