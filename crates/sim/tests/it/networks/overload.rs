@@ -250,9 +250,9 @@ async fn writers_of_a_hot_set_stay_in_one_group_if_a_write_outlasts_the_pause() 
         dots
     };
     let dots = join_all((0..24).map(writer)).await;
-    let writes = BTreeSet::from_iter(dots.into_iter().flatten());
-    // Two groups would need 40 writes. The writers need a few rounds to gather.
-    assert!(writes.len() < 30, "{}", writes.len());
+    // The first writes start alone, because the key's size is not known yet. Two groups would need 20 writes for ten rounds.
+    let writes = BTreeSet::from_iter(dots.iter().flat_map(|dots| &dots[10..]));
+    assert!(writes.len() <= 12, "{}", writes.len());
 }
 
 #[tokio::test(start_paused = true)]
