@@ -273,8 +273,7 @@ impl Coordinator {
         match kind {
             kind if view.is_deleted_bucket(location.key.bucket) => {
                 let Some(responder) = kind.into_responder() else { return };
-                let description = format!("bucket {:?} was deleted during the request", location.bucket.name);
-                responder.reject(&self.outcomes, ErrorResponse::unavailable(description));
+                responder.reject(&self.outcomes, bucket_was_deleted(&location));
             }
             RequestKind::Get(PendingGet { client, session, .. }) => {
                 let Some(responder) = client.responder else { return };
@@ -543,6 +542,10 @@ fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcErr
         PeerResponse::Stored => Ok(ReplicaResponse::Stored),
         other => Err(RpcError::from_response(other)),
     }
+}
+
+fn bucket_was_deleted(location: &KeyLocation) -> ErrorResponse {
+    ErrorResponse::unavailable(format!("bucket {:?} was deleted during the request", location.bucket.name))
 }
 
 /// Builds the error for a request that was not sent because too few replicas are reachable. `members` is the

@@ -5,10 +5,12 @@
 //! fields then become a single write. The shared read begins after all of them have arrived, so each one observes what it would
 //! have observed alone.
 //!
-//! A slow replica must not delay the writes that do not need it. The next write therefore waits for its predecessor at most for
-//! the key's *pause*, which grows with the key's size. A key with many writers then stays idle for a further pause. That pause
-//! does not overlap the predecessor, because a slow or busy machine would otherwise have no idle time, and would split the
-//! writers into ever smaller groups.
+//! A slow replica must not delay the writes that do not need it. The next write therefore waits for its predecessor only for a
+//! time that is proportional to the key's *pause*, which grows with the key's size.
+//!
+//! After a combined write, the key stays *idle* for about the time that combining has saved, so that the next writes gather. The
+//! idle time begins when the write has ended, because a slow or busy machine would otherwise have none. The gets of such a key
+//! also wait for its next turn, and then share one read, because each would find the replicas different and merge their states.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_protocol::typed::TypedOp;
-use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse};
+use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse, RequestOptions};
 use chinwag_storage::{KeyState, StoreKey};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -24,11 +26,12 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
-use super::Coordinator;
 use super::outcomes::{RequestOutcomes, Responder};
 use super::put::ValidatedPut;
+use super::{Coordinator, bucket_was_deleted};
 use crate::background::TIMER_RESOLUTION;
 use crate::gate::Deadline;
+use crate::key_location::KeyLocation;
 
 /// The pause of a key, for each KiB of its state. All replicas together work on a write for about a
 /// sixth of this time.
@@ -36,8 +39,13 @@ const PAUSE_PER_KIB: Duration = Duration::from_micros(96);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// A write does not wait unless it has this many times the pause left.
 const PAUSES_IN_TIMEOUT_MIN: u32 = 16;
-/// After a combined write with this many parts, the next writes gather for a further pause.
-const CROWD_MIN: usize = 8;
+/// After a turn with this many combined writes and gets, the key is idle for a whole pause. Fewer give their share of it.
+const REQUESTS_PER_PAUSE: u32 = 8;
+/// The idle time begins at the latest this many pauses after its turn. Turns that overlap on a busy machine would split the
+/// requests into ever smaller groups.
+const PAUSES_BEFORE_IDLE_MAX: u32 = 3;
+/// The most gets that share one read. Their responses are built in one step.
+const SHARED_GETS_MAX: usize = 32;
 /// A put of a smaller value waits only if its key is already busy.
 const LARGE_VALUE_BYTES: usize = 16 << 10;
 /// The most operations, members and fields in one combined write, unless a single write has more.
@@ -49,12 +57,14 @@ pub(super) struct BusyKeys(Mutex<BTreeMap<StoreKey, BusyKey>>);
 
 #[derive(Debug, Default)]
 struct BusyKey {
-    /// The number of combined writes in flight, plus one while a task starts the waiting writes.
+    /// The number of combined writes and shared reads in flight, plus one while a task starts the waiting writes.
     holders: usize,
     /// `None` unless a task starts the waiting writes.
     waiting: Option<Vec<WaitingPut>>,
+    /// `None` unless the key's latest turn is followed by an idle time.
+    gets: Option<Vec<WaitingGet>>,
     pause: Duration,
-    /// Notified when the last write in flight ends.
+    /// Notified when the last write or read in flight ends.
     drained: Arc<Notify>,
 }
 
@@ -69,6 +79,21 @@ struct KeyHolder {
 struct WaitingPut {
     put: ValidatedPut,
     responder: Responder,
+}
+
+/// A get without a session or a maximum staleness.
+#[derive(Debug)]
+pub(super) struct WaitingGet {
+    pub(super) location: KeyLocation,
+    pub(super) options: RequestOptions,
+    pub(super) responder: Responder,
+}
+
+/// The recipients of a shared read.
+#[derive(Debug)]
+pub(crate) struct SharedGets {
+    pub(super) responders: Vec<Responder>,
+    _holder: KeyHolder,
 }
 
 /// The recipients of a combined write.
@@ -87,6 +112,18 @@ impl BusyKeys {
             || self.0.lock().contains_key(&put.location.key)
     }
 
+    /// Lets `get` wait for the next turn of its key. Returns the get if it is to start at once.
+    pub(super) fn postpone(&self, get: WaitingGet) -> Option<WaitingGet> {
+        let is_plain = get.options.trace.is_none() && !get.options.staleness;
+        match self.0.lock().get_mut(&get.location.key) {
+            Some(BusyKey { gets: Some(gets), pause, .. }) if is_plain && can_wait(&get.responder, *pause) => {
+                gets.push(get);
+                None
+            }
+            _ => Some(get),
+        }
+    }
+
     fn hold(self: &Arc<Self>, key: &StoreKey, busy: &mut BusyKey) -> KeyHolder {
         busy.holders += 1;
         KeyHolder { keys: self.clone(), key: key.clone() }
@@ -98,6 +135,18 @@ impl BusyKey {
     fn take_turn(&mut self) -> Vec<(WaitingPut, Vec<WaitingPut>)> {
         let count = if self.pause < TIMER_RESOLUTION { usize::MAX } else { 1 };
         std::iter::from_fn(|| take_group(self.waiting.as_mut()?)).take(count).collect()
+    }
+
+    /// Returns the time for which the key is idle after the writes of `groups` and the waiting gets.
+    fn idle_time(&self, groups: &[(WaitingPut, Vec<WaitingPut>)]) -> Duration {
+        match groups {
+            [(first, others)] if can_combine(&first.put) && self.pause >= TIMER_RESOLUTION => {
+                let requests = 1 + others.len() + self.gets.as_ref().map_or(0, Vec::len);
+                let requests = u32::try_from(requests).unwrap_or(u32::MAX);
+                self.pause * requests.min(REQUESTS_PER_PAUSE) / REQUESTS_PER_PAUSE
+            }
+            _ => Duration::ZERO,
+        }
     }
 }
 
@@ -135,10 +184,7 @@ impl CombinedWrites {
 
     /// Returns the earliest arrival and the earliest end of all writes, so that the stall rule and the timeout hold for each.
     pub(super) fn deadline(&self) -> Deadline {
-        self.responders()
-            .map(Responder::deadline)
-            .reduce(Deadline::earliest)
-            .expect("a combined write has a part")
+        earliest_deadline(self.responders())
     }
 
     /// Sets the key's pause from the `state` that this write has stored.
@@ -159,28 +205,52 @@ impl CombinedWrites {
     }
 }
 
-impl WaitingPut {
-    /// Returns true if the write has enough time left to wait for `pause`.
-    fn can_wait(&self, pause: Duration) -> bool {
-        let deadline = self.responder.deadline();
-        deadline.remaining() >= pause * PAUSES_IN_TIMEOUT_MIN && Instant::now() < deadline.latest_start()
+impl SharedGets {
+    /// Returns the earliest end of all gets, so that the timeout holds for each.
+    pub(super) fn deadline(&self) -> Deadline {
+        earliest_deadline(&self.responders)
     }
+}
 
+impl WaitingGet {
+    /// Returns true if one read can stand for this get and for `other`.
+    fn is_like(&self, other: &Self) -> bool {
+        let kind = |Self { options, .. }: &Self| (options.consistency, options.strict);
+        kind(self) == kind(other) && have_similar_deadlines(&self.responder, &other.responder)
+    }
+}
+
+impl WaitingPut {
     fn name_count(&self) -> usize {
         operations(&self.put).iter().map(|operation| operation.name_count().max(1)).sum()
     }
 
-    /// Returns true if one write can stand for this one and for `other`. Neither loses more than 1/32 of its time.
+    /// Returns true if one write can stand for this one and for `other`.
     fn is_like(&self, other: &Self) -> bool {
         let kind = |Self { put, responder }: &Self| {
             (put.request.options.consistency, put.request.options.strict, responder.forwarder())
         };
-        let [own, others] = [self, other].map(|it| it.responder.deadline().remaining());
         can_combine(&self.put)
             && can_combine(&other.put)
             && kind(self) == kind(other)
-            && own.abs_diff(others) <= own.min(others) / 32
+            && have_similar_deadlines(&self.responder, &other.responder)
     }
+}
+
+/// Returns true if a request has enough time left to wait for `pause`.
+fn can_wait(responder: &Responder, pause: Duration) -> bool {
+    let deadline = responder.deadline();
+    deadline.remaining() >= pause * PAUSES_IN_TIMEOUT_MIN && Instant::now() < deadline.latest_start()
+}
+
+/// Returns true if neither request loses more than 1/32 of its time under the deadline of the other.
+fn have_similar_deadlines(one: &Responder, other: &Responder) -> bool {
+    let [one, other] = [one, other].map(|responder| responder.deadline().remaining());
+    one.abs_diff(other) <= one.min(other) / 32
+}
+
+fn earliest_deadline<'a>(responders: impl IntoIterator<Item = &'a Responder>) -> Deadline {
+    responders.into_iter().map(Responder::deadline).reduce(Deadline::earliest).expect("a group has a request")
 }
 
 fn operations(put: &ValidatedPut) -> &[TypedOp] {
@@ -217,7 +287,7 @@ impl Coordinator {
         let busy = keys.entry(key.clone()).or_default();
         let gains_nothing =
             busy.pause < TIMER_RESOLUTION && busy.waiting.is_none() && !can_combine(&write.put);
-        if busy.holders == 0 || gains_nothing || !write.can_wait(busy.pause) {
+        if busy.holders == 0 || gains_nothing || !can_wait(&write.responder, busy.pause) {
             let holder = self.busy_keys.hold(key, busy);
             drop(keys);
             return self.start_combined(write, Vec::new(), holder);
@@ -233,30 +303,53 @@ impl Coordinator {
         }
     }
 
-    /// Starts the waiting writes of a key in turns, until none is left.
+    /// Starts the waiting requests of a key in turns, until none is left.
     async fn serve_busy_key(&self, holder: &KeyHolder) {
-        let mut is_crowded = false;
+        let mut idle_time = Duration::ZERO;
         loop {
             self.release_impatient_writes(holder);
-            let (pause, drained, has_write_in_flight) =
+            let (pause, drained, is_in_flight) =
                 holder.with(|busy| (busy.pause, busy.drained.clone(), busy.holders > 1));
             if pause < TIMER_RESOLUTION {
                 yield_now().await;
             } else {
-                if has_write_in_flight {
-                    timeout(pause, drained.notified()).await.ok();
+                if is_in_flight {
+                    let pauses = if idle_time.is_zero() { 1 } else { PAUSES_BEFORE_IDLE_MAX };
+                    timeout((pause * pauses).min(PAUSE_MAX), drained.notified()).await.ok();
                 }
-                if is_crowded {
-                    sleep(pause).await;
+                if !idle_time.is_zero() {
+                    sleep(idle_time).await;
                 }
             }
-            let groups = holder.with(BusyKey::take_turn);
-            is_crowded = groups.iter().any(|(_, others)| others.len() + 1 >= CROWD_MIN);
+            let (groups, gets) = holder.with(|busy| {
+                let groups = busy.take_turn();
+                idle_time = busy.idle_time(&groups);
+                (groups, std::mem::replace(&mut busy.gets, (!idle_time.is_zero()).then(Vec::new)))
+            });
+            self.start_shared_gets(gets.unwrap_or_default(), holder);
             for (first, others) in groups {
                 self.start_combined(first, others, holder.duplicate());
             }
-            if !is_crowded && holder.with(|busy| busy.waiting.take_if(|it| it.is_empty()).is_some()) {
+            if idle_time.is_zero() && holder.with(|busy| busy.waiting.take_if(|it| it.is_empty()).is_some()) {
                 return;
+            }
+        }
+    }
+
+    /// Starts one read for each group of like `gets`.
+    fn start_shared_gets(&self, mut gets: Vec<WaitingGet>, holder: &KeyHolder) {
+        while let Some(first) = gets.pop() {
+            let others = gets.extract_if(.., |other| first.is_like(other)).take(SHARED_GETS_MAX - 1);
+            let mut responders = Vec::from_iter(others.map(|other| other.responder));
+            let WaitingGet { location, options, responder } = first;
+            responders.push(responder);
+            let responder =
+                Responder::Shared(Box::new(SharedGets { responders, _holder: holder.duplicate() }));
+            let view = self.peers.view();
+            if view.is_deleted_bucket(location.key.bucket) {
+                responder.reject(&self.outcomes, bucket_was_deleted(&location));
+            } else {
+                self.start_get(location, view, options, responder.deadline().end(), None, responder);
             }
         }
     }
@@ -264,7 +357,9 @@ impl Coordinator {
     /// Starts the writes that cannot wait for another pause, or rejects them if their time to start has passed.
     fn release_impatient_writes(&self, holder: &KeyHolder) {
         let impatient = holder.with(|BusyKey { waiting, pause, .. }| {
-            Vec::from_iter(waiting.get_or_insert_default().extract_if(.., |write| !write.can_wait(*pause)))
+            Vec::from_iter(
+                waiting.get_or_insert_default().extract_if(.., |write| !can_wait(&write.responder, *pause)),
+            )
         });
         for write in impatient {
             if Instant::now() < write.responder.deadline().latest_start() {

@@ -21,6 +21,7 @@ use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::bounded::{BoundedGet, level_for_bound};
+use super::combining::WaitingGet;
 use super::hot_keys::KeyUse;
 use super::outcomes::Responder;
 use super::pending::{
@@ -91,7 +92,15 @@ impl Coordinator {
             Some(bound) => {
                 self.start_bounded_get(view, BoundedGet { location, options, session, responder }, bound)
             }
-            None => self.start_get(location, view, options, responder.deadline().end(), session, responder),
+            None if session.is_some() => {
+                self.start_get(location, view, options, responder.deadline().end(), session, responder)
+            }
+            None => {
+                let get = WaitingGet { location, options, responder };
+                if let Some(WaitingGet { location, responder, .. }) = self.busy_keys.postpone(get) {
+                    self.start_get(location, view, options, responder.deadline().end(), None, responder);
+                }
+            }
         }
     }
 
@@ -166,6 +175,14 @@ impl Coordinator {
             return self.write_after_read(*write, &records, &state);
         }
         let found = FoundState { visible: &state, records: &records };
+        if let Responder::Shared(gets) = responder {
+            for responder in gets.responders {
+                let response =
+                    self.build_get_response(&location, &view, found, None, replicas.clone(), &responder);
+                responder.respond_to_get(&self.outcomes, response);
+            }
+            return;
+        }
         let response = self.build_get_response(&location, &view, found, session, replicas, &responder);
         responder
             .respond_to_get(&self.outcomes, response.map(|response| GetResponse { staleness, ..response }));

@@ -9,7 +9,7 @@ use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::register::RegisterOperation;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
 
-use super::combining::CombinedWrites;
+use super::combining::{CombinedWrites, SharedGets};
 use super::typed::WaitingWrite;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
@@ -78,6 +78,8 @@ pub(crate) enum Responder {
     Write(Box<WaitingWrite>),
     /// The clients and peers whose typed writes have become one.
     Combined(Box<CombinedWrites>),
+    /// The clients whose gets share one read.
+    Shared(Box<SharedGets>),
 }
 
 impl Responder {
@@ -99,7 +101,9 @@ impl Responder {
     pub(super) fn entries(&self) -> &[Bytes] {
         match self {
             Self::Get { entries, .. } => entries,
-            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) => &[],
+            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) | Self::Shared(_) => {
+                &[]
+            }
         }
     }
 
@@ -118,6 +122,7 @@ impl Responder {
             Self::Peer { reply, .. } => reply.round_trip(),
             Self::Write(write) => write.responder.round_trip(),
             Self::Combined(writes) => writes.responders().map(Self::round_trip).max().unwrap_or_default(),
+            Self::Shared(gets) => gets.responders.iter().map(Self::round_trip).max().unwrap_or_default(),
         }
     }
 
@@ -127,6 +132,7 @@ impl Responder {
             Self::Peer { reply, .. } => reply.ticket.deadline,
             Self::Write(write) => write.responder.deadline(),
             Self::Combined(writes) => writes.deadline(),
+            Self::Shared(gets) => gets.deadline(),
         }
     }
 
@@ -135,7 +141,7 @@ impl Responder {
         match self {
             Self::Peer { forwarder, .. } => Some(*forwarder),
             Self::Combined(writes) => writes.responders().next()?.forwarder(),
-            Self::Get { .. } | Self::Put { .. } | Self::Write(_) => None,
+            Self::Get { .. } | Self::Put { .. } | Self::Write(_) | Self::Shared(_) => None,
         }
     }
 
@@ -143,7 +149,9 @@ impl Responder {
     pub(super) const fn read_memory(&mut self) -> Option<&mut MemoryCharge> {
         match self {
             Self::Get { reply, .. } => reply.ticket().memory.as_mut(),
-            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) => None,
+            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) | Self::Shared(_) => {
+                None
+            }
         }
     }
 
@@ -153,6 +161,7 @@ impl Responder {
             Self::Peer { reply, .. } => reply.is_abandoned(),
             Self::Write(write) => write.responder.is_disconnected(),
             Self::Combined(writes) => writes.responders().all(Self::is_disconnected),
+            Self::Shared(gets) => gets.responders.iter().all(Self::is_disconnected),
         }
     }
 
@@ -191,6 +200,11 @@ impl Responder {
                     _ => Err(ErrorResponse::internal("a combined write returned an unexpected response")),
                 });
                 return writes.respond(outcomes, response);
+            }
+            Self::Shared(gets) => {
+                let misrouted = || ErrorResponse::internal("a shared read returned a single response");
+                let error = response.err().unwrap_or_else(misrouted);
+                return gets.responders.into_iter().for_each(|get| get.reject(outcomes, error.clone()));
             }
             Self::Write(write) => {
                 let misrouted = || {
