@@ -296,19 +296,28 @@ def short_timeouts(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
 
 def hot_key(options: argparse.Namespace, cleanup: ExitStack) -> None:
-    """Measures the writes of other keys beside 64 clients that add to small sets, and to one set of 1,000 members."""
+    """Measures the writes of other keys beside writers and readers of small sets, and of one set of 1,000 members."""
     cluster = ScaleCluster(options.binary, cleanup)
     ports = resp_ports(cluster)
     Connection(ports[0]).call("SADD", "large", *map(str, range(1000)))
 
-    async def other_writes(add: Callable[[], bytes]) -> Counter[str]:
-        _, (measured, _) = await asyncio.gather(closed_loop(ports, 64, 1, add), closed_loop(ports, 1, 1, increment))
+    async def other_writes(writers: int, readers: int, member: Callable[[], bytes]) -> Counter[str]:
+        *_, (measured, _) = await asyncio.gather(
+            closed_loop(ports, writers, 1, lambda: b"SADD %s\r\n" % member()),
+            closed_loop(ports, readers, 1, lambda: b"SISMEMBER %s\r\n" % member()),
+            closed_loop(ports, 1, 1, increment),
+        )
         return measured
 
-    small = asyncio.run(other_writes(lambda: b"SADD small:%d %d\r\n" % (random.randrange(64), random.randrange(10))))
-    large = asyncio.run(other_writes(lambda: b"SADD large %d\r\n" % random.randrange(1000)))
-    report("other writes beside a large set, to small sets", large["ok"] / SECONDS, small["ok"] / SECONDS, "/s", None)
-    report("failed other writes, to all", large.total() - large["ok"], large.total(), "", 0)
+    def small_member() -> bytes:
+        return b"small:%d %d" % (random.randrange(64), random.randrange(10))
+
+    for writers, readers in [(64, 0), (6, 0), (32, 32), (1, 63)]:
+        small = asyncio.run(other_writes(writers, readers, small_member))
+        large = asyncio.run(other_writes(writers, readers, lambda: b"large %d" % random.randrange(1000)))
+        case = f"{writers} writers, {readers} readers"
+        report(f"{case}: other writes, to small sets", large["ok"] / SECONDS, small["ok"] / SECONDS, "/s", None)
+        report(f"{case}: failed other writes, to all", large.total() - large["ok"], large.total(), "", 0)
 
 
 def large_hash(options: argparse.Namespace, cleanup: ExitStack) -> None:

@@ -255,6 +255,7 @@ impl Coordinator {
                 }
                 CoordinatorAction::Reject { responder, error } => responder.reject(&self.outcomes, error),
                 CoordinatorAction::ReadRepair { location, view, trace, state, stale } => {
+                    self.record_read_repair(&location, &state);
                     let deadline = Instant::now() + PEER_TIMEOUT;
                     let kind = RequestKind::ReadRepair(PendingRepair { state, blocked: None });
                     self.begin(CoordinatedRequest { location, view, trace, deadline, kind }, &stale);

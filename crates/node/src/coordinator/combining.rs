@@ -11,6 +11,7 @@
 //! After a combined write, the key stays *idle* for about the time that combining has saved, so that the next writes gather. The
 //! idle time begins when the write has ended, because a slow or busy machine would otherwise have none. The gets of such a key
 //! also wait for its next turn, and then share one read, because each would find the replicas different and merge their states.
+//! If the key's writers use other nodes, a read repair shows that the key is changing, and starts the turns.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -44,6 +45,11 @@ const REQUESTS_PER_PAUSE: u32 = 8;
 /// The idle time begins at the latest this many pauses after its turn. Turns that overlap on a busy machine would split the
 /// requests into ever smaller groups.
 const PAUSES_BEFORE_IDLE_MAX: u32 = 3;
+/// The gets of a key keep taking turns for this long after a change. Once they have stopped, all gets in flight would repair
+/// the next change.
+const CHANGING_PERIOD: Duration = Duration::from_secs(2);
+/// A read repair starts the turns only for a typed key with this many siblings, which is a set or a hash.
+const REPAIRED_SIBLINGS_MIN: usize = 64;
 /// The most gets that share one read. Their responses are built in one step.
 const SHARED_GETS_MAX: usize = 32;
 /// A put of a smaller value waits only if its key is already busy.
@@ -51,7 +57,7 @@ const LARGE_VALUE_BYTES: usize = 16 << 10;
 /// The most operations, members and fields in one combined write, unless a single write has more.
 const NAMES_MAX: usize = 256;
 
-/// The keys that have a write in flight.
+/// The keys that have a write in flight, or whose requests take turns.
 #[derive(Debug, Default)]
 pub(super) struct BusyKeys(Mutex<BTreeMap<StoreKey, BusyKey>>);
 
@@ -64,6 +70,8 @@ struct BusyKey {
     /// `None` unless the key's latest turn is followed by an idle time.
     gets: Option<Vec<WaitingGet>>,
     pause: Duration,
+    /// The end of the latest [`CHANGING_PERIOD`].
+    changing_until: Option<Instant>,
     /// Notified when the last write or read in flight ends.
     drained: Arc<Notify>,
 }
@@ -131,6 +139,12 @@ impl BusyKeys {
 }
 
 impl BusyKey {
+    /// Records that a write or a read repair has stored a state with that `pause`.
+    fn record_change(&mut self, pause: Duration) {
+        self.pause = pause;
+        self.changing_until = Some(Instant::now() + CHANGING_PERIOD);
+    }
+
     /// Removes the groups of writes that start next: one for a large key, and all for a small one.
     fn take_turn(&mut self) -> Vec<(WaitingPut, Vec<WaitingPut>)> {
         let count = if self.pause < TIMER_RESOLUTION { usize::MAX } else { 1 };
@@ -139,14 +153,14 @@ impl BusyKey {
 
     /// Returns the time for which the key is idle after the writes of `groups` and the waiting gets.
     fn idle_time(&self, groups: &[(WaitingPut, Vec<WaitingPut>)]) -> Duration {
-        match groups {
-            [(first, others)] if can_combine(&first.put) && self.pause >= TIMER_RESOLUTION => {
-                let requests = 1 + others.len() + self.gets.as_ref().map_or(0, Vec::len);
-                let requests = u32::try_from(requests).unwrap_or(u32::MAX);
-                self.pause * requests.min(REQUESTS_PER_PAUSE) / REQUESTS_PER_PAUSE
-            }
-            _ => Duration::ZERO,
-        }
+        let writes = match groups {
+            _ if self.pause < TIMER_RESOLUTION => return Duration::ZERO,
+            [(first, others)] if can_combine(&first.put) => 1 + others.len(),
+            [] if self.changing_until > Some(Instant::now()) => 0,
+            _ => return Duration::ZERO,
+        };
+        let requests = u32::try_from(writes + self.gets.as_ref().map_or(0, Vec::len)).unwrap_or(u32::MAX);
+        self.pause * requests.min(REQUESTS_PER_PAUSE) / REQUESTS_PER_PAUSE
     }
 }
 
@@ -189,8 +203,7 @@ impl CombinedWrites {
 
     /// Sets the key's pause from the `state` that this write has stored.
     pub(super) fn record_state(&self, state: &KeyState) {
-        let kib = u32::try_from(state.weight() >> 10).unwrap_or(u32::MAX);
-        self.holder.with(|busy| busy.pause = PAUSE_PER_KIB.saturating_mul(kib).min(PAUSE_MAX));
+        self.holder.with(|busy| busy.record_change(pause_of(state)));
     }
 
     /// Sends each write the replies to its own operations.
@@ -235,6 +248,10 @@ impl WaitingPut {
             && kind(self) == kind(other)
             && have_similar_deadlines(&self.responder, &other.responder)
     }
+}
+
+fn pause_of(state: &KeyState) -> Duration {
+    PAUSE_PER_KIB.saturating_mul(u32::try_from(state.weight() >> 10).unwrap_or(u32::MAX)).min(PAUSE_MAX)
 }
 
 /// Returns true if a request has enough time left to wait for `pause`.
@@ -295,17 +312,41 @@ impl Coordinator {
         let holder = busy.waiting.is_none().then(|| self.busy_keys.hold(key, busy));
         busy.waiting.get_or_insert_default().push(write);
         drop(keys);
-        if let Some((holder, this)) = holder.zip(self.this.upgrade()) {
-            let task = async move {
-                this.context.run_until_cancelled(this.serve_busy_key(&holder)).await.unwrap_or(())
-            };
-            self.context.tasks.spawn(task.in_current_span());
+        if let Some(holder) = holder {
+            self.begin_turns(holder, Duration::ZERO);
         }
     }
 
+    /// Lets the requests of a large set or hash take turns, because a get has had to repair that key with `state`.
+    pub(super) fn record_read_repair(&self, location: &KeyLocation, state: &KeyState) {
+        let is_collection =
+            location.bucket.kind.is_typed() && state.siblings().len() >= REPAIRED_SIBLINGS_MIN;
+        let pause = pause_of(state);
+        if !is_collection || pause < TIMER_RESOLUTION {
+            return;
+        }
+        let mut keys = self.busy_keys.0.lock();
+        let busy = keys.entry(location.key.clone()).or_default();
+        busy.record_change(pause);
+        if busy.waiting.is_none() {
+            (busy.waiting, busy.gets) = (Some(Vec::new()), Some(Vec::new()));
+            let holder = self.busy_keys.hold(&location.key, busy);
+            drop(keys);
+            self.begin_turns(holder, pause / REQUESTS_PER_PAUSE);
+        }
+    }
+
+    /// Spawns the task that serves a key, beginning with `idle_time`.
+    fn begin_turns(&self, holder: KeyHolder, idle_time: Duration) {
+        let Some(this) = self.this.upgrade() else { return };
+        let task = async move {
+            this.context.run_until_cancelled(this.serve_busy_key(&holder, idle_time)).await.unwrap_or(())
+        };
+        self.context.tasks.spawn(task.in_current_span());
+    }
+
     /// Starts the waiting requests of a key in turns, until none is left.
-    async fn serve_busy_key(&self, holder: &KeyHolder) {
-        let mut idle_time = Duration::ZERO;
+    async fn serve_busy_key(&self, holder: &KeyHolder, mut idle_time: Duration) {
         loop {
             self.release_impatient_writes(holder);
             let (pause, drained, is_in_flight) =

@@ -257,37 +257,45 @@ async fn writers_of_a_hot_set_stay_in_one_group_if_a_write_outlasts_the_pause() 
 
 #[tokio::test(start_paused = true)]
 async fn gets_of_a_hot_set_share_reads_and_see_all_acknowledged_writes() {
-    let cluster = typed_cluster().await;
-    set_round_trip(&cluster, "a", "bc", 2);
-    let client = gateway_client(&cluster);
-    client.add_members("set", (0..500).map(|member| member.to_string())).await.unwrap();
-    let acknowledged = Cell::new(500);
-    let writer = async |writer: usize| {
-        for round in 0..20 {
-            client.add_members("set", [format!("{writer}/{round}")]).await.unwrap();
-            acknowledged.update(|count| count + 1);
-        }
-    };
-    let reader = async |reader: u64| {
-        let mut ends = Vec::new();
-        for _ in 0..3 {
+    for (writers_node, writers) in [("a", 16), ("b", 1)] {
+        let cluster = typed_cluster().await;
+        set_round_trip(&cluster, "a", "bc", 4);
+        set_round_trip(&cluster, "b", "c", 2);
+        let readers_client = gateway_client(&cluster);
+        let writers_client =
+            Client::in_process(cluster.nodes.node(writers_node).unwrap().in_process()).bucket("typed");
+        writers_client.add_members("set", (0..500).map(|member| member.to_string())).await.unwrap();
+        let acknowledged = Cell::new(500);
+        let writer = async |writer: usize| {
+            for round in 0.. {
+                writers_client.add_members("set", [format!("{writer}/{round}")]).await.unwrap();
+                acknowledged.update(|count| count + 1);
+            }
+        };
+        let reader = async |reader: u64| {
             sleep(Duration::from_millis(20 + reader)).await;
-            let expected = acknowledged.get();
-            let stored = client.get("set").await.unwrap().into_value();
-            assert!(matches!(stored, Some(TypedValue::Set(members)) if members.len() >= expected));
-            ends.push(Instant::now());
-        }
-        ends
-    };
-    let hasty = async {
-        sleep(Duration::from_millis(50)).await;
-        client.get("set").timeout(Duration::from_millis(5)).await.unwrap();
-    };
-    let (_, ends, ()) =
-        tokio::join!(biased; join_all((0..16).map(writer)), join_all((0..30).map(reader)), hasty);
-    // The 90 gets need at most one read for each turn of the writers.
-    let reads = BTreeSet::from_iter(ends.into_iter().flatten()).len();
-    assert!(reads <= 21, "{reads}");
+            let mut ends = Vec::new();
+            for _ in 0..10 {
+                let expected = acknowledged.get();
+                let stored = readers_client.get("set").await.unwrap().into_value();
+                assert!(matches!(stored, Some(TypedValue::Set(members)) if members.len() >= expected));
+                ends.push(Instant::now());
+            }
+            ends
+        };
+        let hasty = async {
+            sleep(Duration::from_millis(50)).await;
+            readers_client.get("set").timeout(Duration::from_millis(8)).await.unwrap();
+        };
+        let ends = tokio::select! {
+            biased;
+            (ends, ()) = async { tokio::join!(biased; join_all((0..8).map(reader)), hasty) } => ends,
+            _ = join_all((0..writers).map(writer)) => unreachable!("the writers never end"),
+        };
+        // The readers have begun at different times, and now share each read.
+        let first_to_finish = ends.iter().map(|ends| ends[9]).min().unwrap();
+        assert!(ends.iter().all(|ends| ends.contains(&first_to_finish)), "{writers_node}: {ends:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
