@@ -266,7 +266,9 @@ async fn gets_of_a_hot_set_share_reads_and_see_all_acknowledged_writes() {
             Client::in_process(cluster.nodes.node(writers_node).unwrap().in_process()).bucket("typed");
         writers_client.add_members("set", (0..500).map(|member| member.to_string())).await.unwrap();
         let acknowledged = Cell::new(500);
-        let writer = async |writer: usize| {
+        let writer = async |writer: u64| {
+            // Writers in lockstep would leave the key without a write between their rounds.
+            sleep(Duration::from_millis(writer)).await;
             for round in 0.. {
                 writers_client.add_members("set", [format!("{writer}/{round}")]).await.unwrap();
                 acknowledged.update(|count| count + 1);
