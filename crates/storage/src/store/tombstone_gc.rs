@@ -188,7 +188,7 @@ impl StoreState {
         Ok(LoadedState::default())
     }
 
-    /// Decides what becomes of the record of a key that has no value at `now_ms`. Returns `None` if the record must wait.
+    /// Decides how to remove the versions of a key that has no value at `now_ms`. Returns `None` if the record must wait.
     pub(super) fn removal_of(
         &self,
         group: ReplicaGroup,
@@ -246,7 +246,7 @@ impl StoreState {
     }
 }
 
-/// What becomes of the record of a key that has no value.
+/// The way in which garbage collection removes the versions of a key that has no value.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Removal {
     /// The record is removed.
