@@ -255,11 +255,11 @@ impl Coordinator {
                 }
                 CoordinatorAction::Reject { responder, error } => responder.reject(&self.outcomes, error),
                 CoordinatorAction::ReadRepair { location, view, trace, state, stale } => {
-                    self.record_read_repair(&location, &state);
                     let deadline = Instant::now() + PEER_TIMEOUT;
                     let kind = RequestKind::ReadRepair(PendingRepair { state, blocked: None });
                     self.begin(CoordinatedRequest { location, view, trace, deadline, kind }, &stale);
                 }
+                CoordinatorAction::RecordDivergence { key, state } => self.record_divergence(&key, &state),
                 CoordinatorAction::CountReadRepair => self.read_repairs.increment(),
                 CoordinatorAction::StoreHints { location, state, missed } => {
                     self.store_hints(&location, &state, &missed)
@@ -268,14 +268,28 @@ impl Coordinator {
         }
     }
 
+    /// Returns the view under which a request continues after it has waited. Fails if its bucket has been deleted.
+    fn newest_view(&self, location: &KeyLocation) -> Result<Arc<ClusterView>, ErrorResponse> {
+        let view = self.peers.view();
+        if view.is_deleted_bucket(location.key.bucket) {
+            let name = &location.bucket.name;
+            return Err(ErrorResponse::unavailable(format!(
+                "bucket {name:?} was deleted during the request"
+            )));
+        }
+        Ok(view)
+    }
+
     /// Restarts a request under the newest configuration.
     fn restart(&self, CoordinatedRequest { location, deadline, kind, .. }: CoordinatedRequest<Responder>) {
-        let view = self.peers.view();
-        match kind {
-            kind if view.is_deleted_bucket(location.key.bucket) => {
+        let view = match self.newest_view(&location) {
+            Ok(view) => view,
+            Err(error) => {
                 let Some(responder) = kind.into_responder() else { return };
-                responder.reject(&self.outcomes, bucket_was_deleted(&location));
+                return responder.reject(&self.outcomes, error);
             }
+        };
+        match kind {
             RequestKind::Get(PendingGet { client, session, .. }) => {
                 let Some(responder) = client.responder else { return };
                 self.start_get(location, view, client.options, deadline, session, responder);
@@ -543,10 +557,6 @@ fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcErr
         PeerResponse::Stored => Ok(ReplicaResponse::Stored),
         other => Err(RpcError::from_response(other)),
     }
-}
-
-fn bucket_was_deleted(location: &KeyLocation) -> ErrorResponse {
-    ErrorResponse::unavailable(format!("bucket {:?} was deleted during the request", location.bucket.name))
 }
 
 /// Builds the error for a request that was not sent because too few replicas are reachable. `members` is the

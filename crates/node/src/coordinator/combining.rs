@@ -11,25 +11,26 @@
 //! After a combined write, the key stays *idle* for about the time that combining has saved, so that the next writes gather. The
 //! idle time begins when the write has ended, because a slow or busy machine would otherwise have none. The gets of such a key
 //! also wait for its next turn, and then share one read, because each would find the replicas different and merge their states.
-//! If the key's writers use other nodes, a read repair shows that the key is changing, and starts the turns.
+//! If the key's writers use other nodes, a get that finds the replicas different starts the turns.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_protocol::typed::TypedOp;
 use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse, RequestOptions};
 use chinwag_storage::{KeyState, StoreKey};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
+use super::Coordinator;
 use super::outcomes::{RequestOutcomes, Responder};
 use super::put::ValidatedPut;
-use super::{Coordinator, bucket_was_deleted};
 use crate::background::TIMER_RESOLUTION;
 use crate::gate::Deadline;
 use crate::key_location::KeyLocation;
@@ -45,17 +46,13 @@ const REQUESTS_PER_PAUSE: u32 = 8;
 /// The idle time begins at the latest this many pauses after its turn. Turns that overlap on a busy machine would split the
 /// requests into ever smaller groups.
 const PAUSES_BEFORE_IDLE_MAX: u32 = 3;
-/// The gets of a key keep taking turns for this long after a change. Once they have stopped, all gets in flight would repair
+/// The gets of a key keep taking turns for this long after a change. Once they have stopped, all gets in flight would merge
 /// the next change.
 const CHANGING_PERIOD: Duration = Duration::from_secs(2);
-/// A read repair starts the turns only for a typed key with this many siblings, which is a set or a hash.
-const REPAIRED_SIBLINGS_MIN: usize = 64;
-/// The most gets that share one read. Their responses are built in one step.
-const SHARED_GETS_MAX: usize = 32;
+/// Replicas that differ start the turns only for a typed key with this many siblings, which is a set or a hash.
+const COLLECTION_SIBLINGS_MIN: usize = 64;
 /// A put of a smaller value waits only if its key is already busy.
 const LARGE_VALUE_BYTES: usize = 16 << 10;
-/// The most operations, members and fields in one combined write, unless a single write has more.
-const NAMES_MAX: usize = 256;
 
 /// The keys that have a write in flight, or whose requests take turns.
 #[derive(Debug, Default)]
@@ -63,10 +60,11 @@ pub(super) struct BusyKeys(Mutex<BTreeMap<StoreKey, BusyKey>>);
 
 #[derive(Debug, Default)]
 struct BusyKey {
-    /// The number of combined writes and shared reads in flight, plus one while a task starts the waiting writes.
+    /// The number of combined writes and shared reads in flight, plus one while the key has turns.
     holders: usize,
-    /// `None` unless a task starts the waiting writes.
-    waiting: Option<Vec<WaitingPut>>,
+    /// Whether a task starts the waiting requests.
+    has_turns: bool,
+    writes: Vec<WaitingPut>,
     /// `None` unless the key's latest turn is followed by an idle time.
     gets: Option<Vec<WaitingGet>>,
     pause: Duration,
@@ -83,6 +81,17 @@ struct KeyHolder {
     key: StoreKey,
 }
 
+/// A request that waits for a turn of its key, and may then start in a group with others.
+trait WaitingRequest: Sized {
+    /// The limit on the sum of the sizes in a group, unless a single request is larger.
+    const GROUP_SIZE_MAX: usize;
+
+    fn size(&self) -> usize;
+
+    /// Returns true if one read or write can stand for this request and for `other`.
+    fn is_like(&self, other: &Self) -> bool;
+}
+
 #[derive(Debug)]
 struct WaitingPut {
     put: ValidatedPut,
@@ -91,24 +100,16 @@ struct WaitingPut {
 
 /// A get without a session or a maximum staleness.
 #[derive(Debug)]
-pub(super) struct WaitingGet {
-    pub(super) location: KeyLocation,
-    pub(super) options: RequestOptions,
-    pub(super) responder: Responder,
+struct WaitingGet {
+    location: KeyLocation,
+    options: RequestOptions,
+    responder: Responder,
 }
 
-/// The recipients of a shared read.
+/// The recipients of a combined write or of a shared read. The key stays busy until the group is dropped.
 #[derive(Debug)]
-pub(crate) struct SharedGets {
+pub(crate) struct RequestGroup {
     pub(super) responders: Vec<Responder>,
-    _holder: KeyHolder,
-}
-
-/// The recipients of a combined write.
-#[derive(Debug)]
-pub(crate) struct CombinedWrites {
-    /// The responder of each write with the number of its operations, in the order of the operations.
-    parts: Vec<(Responder, usize)>,
     holder: KeyHolder,
 }
 
@@ -120,15 +121,22 @@ impl BusyKeys {
             || self.0.lock().contains_key(&put.location.key)
     }
 
-    /// Lets `get` wait for the next turn of its key. Returns the get if it is to start at once.
-    pub(super) fn postpone(&self, get: WaitingGet) -> Option<WaitingGet> {
-        let is_plain = get.options.trace.is_none() && !get.options.staleness;
-        match self.0.lock().get_mut(&get.location.key) {
-            Some(BusyKey { gets: Some(gets), pause, .. }) if is_plain && can_wait(&get.responder, *pause) => {
-                gets.push(get);
+    /// Lets a get wait for the next turn of its key. Returns its responder if the get is to start at once.
+    pub(super) fn postpone(
+        &self,
+        location: &KeyLocation,
+        options: RequestOptions,
+        responder: Responder,
+    ) -> Option<Responder> {
+        if !location.bucket.kind.is_typed() || options.trace.is_some() || options.staleness {
+            return Some(responder);
+        }
+        match self.0.lock().get_mut(&location.key) {
+            Some(BusyKey { gets: Some(gets), pause, .. }) if can_wait(&responder, *pause) => {
+                gets.push(WaitingGet { location: location.clone(), options, responder });
                 None
             }
-            _ => Some(get),
+            _ => Some(responder),
         }
     }
 
@@ -139,7 +147,7 @@ impl BusyKeys {
 }
 
 impl BusyKey {
-    /// Records that a write or a read repair has stored a state with that `pause`.
+    /// Records that the key has changed, and now has a state with that `pause`.
     fn record_change(&mut self, pause: Duration) {
         self.pause = pause;
         self.changing_until = Some(Instant::now() + CHANGING_PERIOD);
@@ -148,7 +156,7 @@ impl BusyKey {
     /// Removes the groups of writes that start next: one for a large key, and all for a small one.
     fn take_turn(&mut self) -> Vec<(WaitingPut, Vec<WaitingPut>)> {
         let count = if self.pause < TIMER_RESOLUTION { usize::MAX } else { 1 };
-        std::iter::from_fn(|| take_group(self.waiting.as_mut()?)).take(count).collect()
+        std::iter::from_fn(|| take_group(&mut self.writes)).take(count).collect()
     }
 
     /// Returns the time for which the key is idle after the writes of `groups` and the waiting gets.
@@ -187,58 +195,57 @@ impl Drop for KeyHolder {
     }
 }
 
-impl CombinedWrites {
-    pub(super) fn responders(&self) -> impl ExactSizeIterator<Item = &Responder> {
-        self.parts.iter().map(|(responder, _)| responder)
-    }
-
-    pub(super) fn into_responders(self) -> impl Iterator<Item = Responder> {
-        self.parts.into_iter().map(|(responder, _)| responder)
-    }
-
-    /// Returns the earliest arrival and the earliest end of all writes, so that the stall rule and the timeout hold for each.
+impl RequestGroup {
+    /// Returns the earliest arrival and the earliest end of all requests, so that the stall rule and the timeout hold for each.
     pub(super) fn deadline(&self) -> Deadline {
-        earliest_deadline(self.responders())
+        let deadlines = self.responders.iter().map(Responder::deadline);
+        deadlines.reduce(Deadline::earliest).expect("a group has a request")
     }
 
-    /// Sets the key's pause from the `state` that this write has stored.
+    /// Sets the key's pause from the `state` that the combined write has stored.
     pub(super) fn record_state(&self, state: &KeyState) {
         self.holder.with(|busy| busy.record_change(pause_of(state)));
     }
 
-    /// Sends each write the replies to its own operations.
-    pub(super) fn respond(self, outcomes: &RequestOutcomes, mut result: Result<PutResponse, ErrorResponse>) {
+    /// Sends each write the replies to its own operations, whose numbers are in `operation_counts`.
+    pub(super) fn respond_to_writes(
+        self,
+        operation_counts: &[usize],
+        outcomes: &RequestOutcomes,
+        mut result: Result<PutResponse, ErrorResponse>,
+    ) {
         let mut replies =
             result.as_mut().map(|it| std::mem::take(&mut it.replies)).unwrap_or_default().into_iter();
-        for (responder, operations) in self.parts {
-            let replies = replies.by_ref().take(operations).collect();
+        for (responder, &count) in self.responders.into_iter().zip(operation_counts) {
+            let replies = replies.by_ref().take(count).collect();
             responder
                 .respond_to_put(outcomes, result.clone().map(|shared| PutResponse { replies, ..shared }));
         }
     }
 }
 
-impl SharedGets {
-    /// Returns the earliest end of all gets, so that the timeout holds for each.
-    pub(super) fn deadline(&self) -> Deadline {
-        earliest_deadline(&self.responders)
-    }
-}
+impl WaitingRequest for WaitingGet {
+    /// The responses of a shared read are built in one step.
+    const GROUP_SIZE_MAX: usize = 32;
 
-impl WaitingGet {
-    /// Returns true if one read can stand for this get and for `other`.
+    fn size(&self) -> usize {
+        1
+    }
+
     fn is_like(&self, other: &Self) -> bool {
         let kind = |Self { options, .. }: &Self| (options.consistency, options.strict);
         kind(self) == kind(other) && have_similar_deadlines(&self.responder, &other.responder)
     }
 }
 
-impl WaitingPut {
-    fn name_count(&self) -> usize {
+impl WaitingRequest for WaitingPut {
+    const GROUP_SIZE_MAX: usize = 256;
+
+    /// Returns the number of members and fields. An operation without any counts as one.
+    fn size(&self) -> usize {
         operations(&self.put).iter().map(|operation| operation.name_count().max(1)).sum()
     }
 
-    /// Returns true if one write can stand for this one and for `other`.
     fn is_like(&self, other: &Self) -> bool {
         let kind = |Self { put, responder }: &Self| {
             (put.request.options.consistency, put.request.options.strict, responder.forwarder())
@@ -264,10 +271,6 @@ fn can_wait(responder: &Responder, pause: Duration) -> bool {
 fn have_similar_deadlines(one: &Responder, other: &Responder) -> bool {
     let [one, other] = [one, other].map(|responder| responder.deadline().remaining());
     one.abs_diff(other) <= one.min(other) / 32
-}
-
-fn earliest_deadline<'a>(responders: impl IntoIterator<Item = &'a Responder>) -> Deadline {
-    responders.into_iter().map(Responder::deadline).reduce(Deadline::earliest).expect("a group has a request")
 }
 
 fn operations(put: &ValidatedPut) -> &[TypedOp] {
@@ -302,42 +305,42 @@ impl Coordinator {
         let mut keys = self.busy_keys.0.lock();
         let key = &write.put.location.key;
         let busy = keys.entry(key.clone()).or_default();
-        let gains_nothing =
-            busy.pause < TIMER_RESOLUTION && busy.waiting.is_none() && !can_combine(&write.put);
+        let gains_nothing = busy.pause < TIMER_RESOLUTION && !busy.has_turns && !can_combine(&write.put);
         if busy.holders == 0 || gains_nothing || !can_wait(&write.responder, busy.pause) {
             let holder = self.busy_keys.hold(key, busy);
             drop(keys);
             return self.start_combined(write, Vec::new(), holder);
         }
-        let holder = busy.waiting.is_none().then(|| self.busy_keys.hold(key, busy));
-        busy.waiting.get_or_insert_default().push(write);
-        drop(keys);
-        if let Some(holder) = holder {
-            self.begin_turns(holder, Duration::ZERO);
-        }
+        let key = key.clone();
+        busy.writes.push(write);
+        self.ensure_turns(keys, &key, Duration::ZERO);
     }
 
-    /// Lets the requests of a large set or hash take turns, because a get has had to repair that key with `state`.
-    pub(super) fn record_read_repair(&self, location: &KeyLocation, state: &KeyState) {
-        let is_collection =
-            location.bucket.kind.is_typed() && state.siblings().len() >= REPAIRED_SIBLINGS_MIN;
+    /// Lets the requests of a large set or hash take turns, because a get has found that its replicas differ. `state` is
+    /// that of one replica.
+    pub(super) fn record_divergence(&self, key: &StoreKey, state: &KeyState) {
         let pause = pause_of(state);
-        if !is_collection || pause < TIMER_RESOLUTION {
+        if state.siblings().len() < COLLECTION_SIBLINGS_MIN || pause < TIMER_RESOLUTION {
             return;
         }
         let mut keys = self.busy_keys.0.lock();
-        let busy = keys.entry(location.key.clone()).or_default();
-        busy.record_change(pause);
-        if busy.waiting.is_none() {
-            (busy.waiting, busy.gets) = (Some(Vec::new()), Some(Vec::new()));
-            let holder = self.busy_keys.hold(&location.key, busy);
-            drop(keys);
-            self.begin_turns(holder, pause / REQUESTS_PER_PAUSE);
-        }
+        keys.entry(key.clone()).or_default().record_change(pause);
+        self.ensure_turns(keys, key, pause / REQUESTS_PER_PAUSE);
     }
 
-    /// Spawns the task that serves a key, beginning with `idle_time`.
-    fn begin_turns(&self, holder: KeyHolder, idle_time: Duration) {
+    /// Spawns the task that serves the turns of `key`, beginning with `idle_time`, unless that task is running.
+    fn ensure_turns(
+        &self,
+        mut keys: MutexGuard<'_, BTreeMap<StoreKey, BusyKey>>,
+        key: &StoreKey,
+        idle_time: Duration,
+    ) {
+        let Some(busy) = keys.get_mut(key).filter(|busy| !busy.has_turns) else { return };
+        busy.has_turns = true;
+        busy.gets = (!idle_time.is_zero()).then(Vec::new);
+        let holder = self.busy_keys.hold(key, busy);
+        // Dropping a holder takes the lock, and a node that is stopping drops the task at once.
+        drop(keys);
         let Some(this) = self.this.upgrade() else { return };
         let task = async move {
             this.context.run_until_cancelled(this.serve_busy_key(&holder, idle_time)).await.unwrap_or(())
@@ -367,40 +370,37 @@ impl Coordinator {
                 idle_time = busy.idle_time(&groups);
                 (groups, std::mem::replace(&mut busy.gets, (!idle_time.is_zero()).then(Vec::new)))
             });
-            self.start_shared_gets(gets.unwrap_or_default(), holder);
+            let mut gets = gets.unwrap_or_default();
+            while let Some((first, others)) = take_group(&mut gets) {
+                self.start_shared(first, others, holder.duplicate());
+            }
             for (first, others) in groups {
                 self.start_combined(first, others, holder.duplicate());
             }
-            if idle_time.is_zero() && holder.with(|busy| busy.waiting.take_if(|it| it.is_empty()).is_some()) {
+            let has_turns = holder.with(|busy| {
+                busy.has_turns = !idle_time.is_zero() || !busy.writes.is_empty();
+                busy.has_turns
+            });
+            if !has_turns {
                 return;
             }
         }
     }
 
-    /// Starts one read for each group of like `gets`.
-    fn start_shared_gets(&self, mut gets: Vec<WaitingGet>, holder: &KeyHolder) {
-        while let Some(first) = gets.pop() {
-            let others = gets.extract_if(.., |other| first.is_like(other)).take(SHARED_GETS_MAX - 1);
-            let mut responders = Vec::from_iter(others.map(|other| other.responder));
-            let WaitingGet { location, options, responder } = first;
-            responders.push(responder);
-            let responder =
-                Responder::Shared(Box::new(SharedGets { responders, _holder: holder.duplicate() }));
-            let view = self.peers.view();
-            if view.is_deleted_bucket(location.key.bucket) {
-                responder.reject(&self.outcomes, bucket_was_deleted(&location));
-            } else {
-                self.start_get(location, view, options, responder.deadline().end(), None, responder);
-            }
+    fn start_shared(&self, first: WaitingGet, others: Vec<WaitingGet>, holder: KeyHolder) {
+        let WaitingGet { location, options, responder } = first;
+        let responders = once(responder).chain(others.into_iter().map(|other| other.responder)).collect();
+        let responder = Responder::Shared(Box::new(RequestGroup { responders, holder }));
+        match self.newest_view(&location) {
+            Ok(view) => self.start_get(location, view, options, responder.deadline().end(), None, responder),
+            Err(error) => responder.reject(&self.outcomes, error),
         }
     }
 
     /// Starts the writes that cannot wait for another pause, or rejects them if their time to start has passed.
     fn release_impatient_writes(&self, holder: &KeyHolder) {
-        let impatient = holder.with(|BusyKey { waiting, pause, .. }| {
-            Vec::from_iter(
-                waiting.get_or_insert_default().extract_if(.., |write| !can_wait(&write.responder, *pause)),
-            )
+        let impatient = holder.with(|BusyKey { writes, pause, .. }| {
+            Vec::from_iter(writes.extract_if(.., |write| !can_wait(&write.responder, *pause)))
         });
         for write in impatient {
             if Instant::now() < write.responder.deadline().latest_start() {
@@ -415,27 +415,30 @@ impl Coordinator {
 
     fn start_combined(&self, first: WaitingPut, others: Vec<WaitingPut>, holder: KeyHolder) {
         let WaitingPut { mut put, responder } = first;
-        let mut parts = vec![(responder, operations(&put).len())];
+        let mut responders = vec![responder];
+        let mut operation_counts = vec![operations(&put).len()];
         for other in others {
-            parts.push((other.responder, operations(&other.put).len()));
+            responders.push(other.responder);
+            operation_counts.push(operations(&other.put).len());
             if let (Mutation::Apply(all), Mutation::Apply(own)) =
                 (&mut put.request.mutation, other.put.request.mutation)
             {
                 all.extend(own);
             }
         }
-        let responder = Responder::Combined(Box::new(CombinedWrites { parts, holder }));
+        let responder =
+            Responder::Combined { group: Box::new(RequestGroup { responders, holder }), operation_counts };
         self.coordinate(self.peers.view(), put, responder);
     }
 }
 
-/// Removes the oldest of the `waiting` writes, and the others that can become one write with it.
-fn take_group(waiting: &mut Vec<WaitingPut>) -> Option<(WaitingPut, Vec<WaitingPut>)> {
+/// Removes the oldest of the `waiting` requests, and the others that can start in one group with it.
+fn take_group<R: WaitingRequest>(waiting: &mut Vec<R>) -> Option<(R, Vec<R>)> {
     let first = (!waiting.is_empty()).then(|| waiting.remove(0))?;
-    let mut names = first.name_count();
-    let others = Vec::from_iter(waiting.extract_if(.., |write| {
-        let fits = names + write.name_count() <= NAMES_MAX && first.is_like(write);
-        names += if fits { write.name_count() } else { 0 };
+    let mut size = first.size();
+    let others = Vec::from_iter(waiting.extract_if(.., |other| {
+        let fits = size + other.size() <= R::GROUP_SIZE_MAX && first.is_like(other);
+        size += if fits { other.size() } else { 0 };
         fits
     }));
     Some((first, others))

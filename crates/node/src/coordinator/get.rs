@@ -21,7 +21,6 @@ use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::bounded::{BoundedGet, level_for_bound};
-use super::combining::WaitingGet;
 use super::hot_keys::KeyUse;
 use super::outcomes::Responder;
 use super::pending::{
@@ -88,19 +87,15 @@ impl Coordinator {
             })
         });
         let options = get.options;
-        match max_staleness {
-            Some(bound) => {
-                self.start_bounded_get(view, BoundedGet { location, options, session, responder }, bound)
-            }
-            None if session.is_some() => {
-                self.start_get(location, view, options, responder.deadline().end(), session, responder)
-            }
-            None => {
-                let get = WaitingGet { location, options, responder };
-                if let Some(WaitingGet { location, responder, .. }) = self.busy_keys.postpone(get) {
-                    self.start_get(location, view, options, responder.deadline().end(), None, responder);
-                }
-            }
+        if let Some(bound) = max_staleness {
+            return self.start_bounded_get(view, BoundedGet { location, options, session, responder }, bound);
+        }
+        let starts_now = match session {
+            Some(_) => Some(responder),
+            None => self.busy_keys.postpone(&location, options, responder),
+        };
+        if let Some(responder) = starts_now {
+            self.start_get(location, view, options, responder.deadline().end(), session, responder);
         }
     }
 

@@ -9,7 +9,7 @@ use chinwag_protocol::metrics::Histogram;
 use chinwag_protocol::register::RegisterOperation;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
 
-use super::combining::{CombinedWrites, SharedGets};
+use super::combining::RequestGroup;
 use super::typed::WaitingWrite;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
@@ -76,10 +76,11 @@ pub(crate) enum Responder {
     Peer { reply: ReplyHandle, forwarder: NodeId },
     /// A typed write, which continues when the read that precedes it has succeeded.
     Write(Box<WaitingWrite>),
-    /// The clients and peers whose typed writes have become one.
-    Combined(Box<CombinedWrites>),
+    /// The clients and peers whose typed writes have become one. `operation_counts` has the number of operations
+    /// of each write.
+    Combined { group: Box<RequestGroup>, operation_counts: Vec<usize> },
     /// The clients whose gets share one read.
-    Shared(Box<SharedGets>),
+    Shared(Box<RequestGroup>),
 }
 
 impl Responder {
@@ -101,9 +102,11 @@ impl Responder {
     pub(super) fn entries(&self) -> &[Bytes] {
         match self {
             Self::Get { entries, .. } => entries,
-            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) | Self::Shared(_) => {
-                &[]
-            }
+            Self::Put { .. }
+            | Self::Peer { .. }
+            | Self::Write(_)
+            | Self::Combined { .. }
+            | Self::Shared(_) => &[],
         }
     }
 
@@ -121,8 +124,9 @@ impl Responder {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.round_trip(),
             Self::Peer { reply, .. } => reply.round_trip(),
             Self::Write(write) => write.responder.round_trip(),
-            Self::Combined(writes) => writes.responders().map(Self::round_trip).max().unwrap_or_default(),
-            Self::Shared(gets) => gets.responders.iter().map(Self::round_trip).max().unwrap_or_default(),
+            Self::Combined { group, .. } | Self::Shared(group) => {
+                group.responders.iter().map(Self::round_trip).max().unwrap_or_default()
+            }
         }
     }
 
@@ -131,8 +135,7 @@ impl Responder {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.deadline(),
             Self::Peer { reply, .. } => reply.ticket.deadline,
             Self::Write(write) => write.responder.deadline(),
-            Self::Combined(writes) => writes.deadline(),
-            Self::Shared(gets) => gets.deadline(),
+            Self::Combined { group, .. } | Self::Shared(group) => group.deadline(),
         }
     }
 
@@ -140,7 +143,7 @@ impl Responder {
     pub(super) fn forwarder(&self) -> Option<NodeId> {
         match self {
             Self::Peer { forwarder, .. } => Some(*forwarder),
-            Self::Combined(writes) => writes.responders().next()?.forwarder(),
+            Self::Combined { group, .. } => group.responders.first()?.forwarder(),
             Self::Get { .. } | Self::Put { .. } | Self::Write(_) | Self::Shared(_) => None,
         }
     }
@@ -149,9 +152,11 @@ impl Responder {
     pub(super) const fn read_memory(&mut self) -> Option<&mut MemoryCharge> {
         match self {
             Self::Get { reply, .. } => reply.ticket().memory.as_mut(),
-            Self::Put { .. } | Self::Peer { .. } | Self::Write(_) | Self::Combined(_) | Self::Shared(_) => {
-                None
-            }
+            Self::Put { .. }
+            | Self::Peer { .. }
+            | Self::Write(_)
+            | Self::Combined { .. }
+            | Self::Shared(_) => None,
         }
     }
 
@@ -160,8 +165,9 @@ impl Responder {
             Self::Get { reply, .. } | Self::Put { reply, .. } => reply.is_abandoned(),
             Self::Peer { reply, .. } => reply.is_abandoned(),
             Self::Write(write) => write.responder.is_disconnected(),
-            Self::Combined(writes) => writes.responders().all(Self::is_disconnected),
-            Self::Shared(gets) => gets.responders.iter().all(Self::is_disconnected),
+            Self::Combined { group, .. } | Self::Shared(group) => {
+                group.responders.iter().all(Self::is_disconnected)
+            }
         }
     }
 
@@ -194,12 +200,12 @@ impl Responder {
             Self::Put { reply, is_delete: false } => (reply, &outcomes.puts),
             Self::Put { reply, is_delete: true } => (reply, &outcomes.deletes),
             Self::Peer { reply, .. } => return respond_to_peer(reply, response),
-            Self::Combined(writes) => {
+            Self::Combined { group, operation_counts } => {
                 let response = response.and_then(|response| match response {
                     Response::Put(response) => Ok(response),
                     _ => Err(ErrorResponse::internal("a combined write returned an unexpected response")),
                 });
-                return writes.respond(outcomes, response);
+                return group.respond_to_writes(&operation_counts, outcomes, response);
             }
             Self::Shared(gets) => {
                 let misrouted = || ErrorResponse::internal("a shared read returned a single response");

@@ -24,7 +24,7 @@ use chinwag_membership::{N_MAX, NodeId};
 use chinwag_protocol::staleness::Staleness;
 use chinwag_protocol::typed::TypedResult;
 use chinwag_protocol::wire::{ErrorResponse, RequestOptions, WireDot};
-use chinwag_storage::{Dot, DotSet, HlcTimestamp, KeyState};
+use chinwag_storage::{Dot, DotSet, HlcTimestamp, KeyState, StoreKey};
 pub(super) use get::PendingGet;
 pub(super) use put::PendingPut;
 pub(super) use read_repair::{BlockedGet, PendingRepair, RepairProgress};
@@ -220,6 +220,11 @@ pub(super) enum CoordinatorAction<A> {
         trace: Option<u64>,
         state: Arc<KeyState>,
         stale: Vec<ReplicaTarget>,
+    },
+    /// The replicas of a typed key have returned different states to a get. `state` is the one with the most siblings.
+    RecordDivergence {
+        key: StoreKey,
+        state: Arc<KeyState>,
     },
     /// A stale primary has acknowledged a read repair.
     CountReadRepair,

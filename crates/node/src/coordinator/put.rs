@@ -155,7 +155,7 @@ impl Coordinator {
     pub(super) fn coordinate(&self, view: Arc<ClusterView>, put: ValidatedPut, responder: Responder) {
         if let Err(error) = self.admit(&view, &put, responder.deadline()) {
             responder.reject(&self.outcomes, error);
-        } else if !matches!(responder, Responder::Combined(_)) && self.busy_keys.must_track(&put) {
+        } else if !matches!(responder, Responder::Combined { .. }) && self.busy_keys.must_track(&put) {
             self.start_or_combine(put, responder);
         } else if self.needs_read(&view, &put.location, &put.request) {
             self.read_before_write(view, put, responder);
@@ -271,9 +271,10 @@ impl Coordinator {
     /// Rejects a put that has passed validation. An `Invalid` error at this stage means too many siblings,
     /// and is delayed by up to [`SIBLING_ERROR_DELAY`].
     fn reject_validated(&self, mut responder: Responder, error: ErrorResponse, options: RequestOptions) {
-        if let Responder::Combined(writes) = responder {
-            return writes
-                .into_responders()
+        if let Responder::Combined { group, .. } = responder {
+            return group
+                .responders
+                .into_iter()
                 .for_each(|part| self.reject_validated(part, error.clone(), options));
         }
         let (Responder::Put { reply, .. }, ErrorCode::Invalid, Some(this)) =
@@ -607,9 +608,9 @@ impl Coordinator {
         };
         self.replica.trace_message(options.trace, me, TraceEvent::Served);
         let mut requests = 1;
-        if let Responder::Combined(writes) = &responder {
-            writes.record_state(&written.state);
-            requests = writes.responders().len();
+        if let Responder::Combined { group, .. } = &responder {
+            group.record_state(&written.state);
+            requests = group.responders.len();
         }
         self.record_cost(&location, KeyUse::of(&written.state, requests), responder.deadline());
         let logged = LoggedWrite::new(&location, &written);

@@ -222,6 +222,13 @@ impl ReadQuorum {
         self.responses.first().map(|(_, state)| state.clone())
     }
 
+    /// Returns the response with the most siblings, unless all responses are equal.
+    pub(super) fn largest_if_divergent(&self) -> Option<Arc<KeyState>> {
+        let mut states = self.responses.iter().map(|(_, state)| state);
+        let largest = states.clone().max_by_key(|state| state.siblings().len())?;
+        states.any(|state| !Arc::ptr_eq(state, largest) && state != largest).then(|| largest.clone())
+    }
+
     /// Returns the replicas that have responded, in order of arrival.
     pub(super) fn replicas(&self) -> impl Iterator<Item = NodeId> {
         self.responses.iter().map(|(target, _)| target.replica)

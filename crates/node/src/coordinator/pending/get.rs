@@ -147,6 +147,12 @@ impl<A> PendingGet<A> {
         if self.client.is_waiting() {
             return self.try_fallbacks_or_reject(request, actions);
         }
+        if request.location.bucket.kind.is_typed()
+            && self.purpose != ReadPurpose::BeforeWrite
+            && let Some(state) = self.read_quorum.largest_if_divergent()
+        {
+            actions.push(CoordinatorAction::RecordDivergence { key: request.location.key.clone(), state });
+        }
         if self.read_repair != ReadRepair::Off {
             actions.extend(self.plan_background_repair(request, context));
         }

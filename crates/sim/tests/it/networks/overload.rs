@@ -8,7 +8,7 @@ use chinwag_client::admin::BucketKind;
 use chinwag_client::typed::{TypedError, TypedOp, TypedReply, TypedValue};
 use chinwag_client::{Client, Consistency, ErrorCode, KeySelector};
 use chinwag_fuzz_net::Slowdown;
-use chinwag_node::{Bucket, Buckets, Config};
+use chinwag_node::{Bucket, Buckets, Config, ReadRepair};
 use futures_util::future::{join_all, try_join_all};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -257,8 +257,17 @@ async fn writers_of_a_hot_set_stay_in_one_group_if_a_write_outlasts_the_pause() 
 
 #[tokio::test(start_paused = true)]
 async fn gets_of_a_hot_set_share_reads_and_see_all_acknowledged_writes() {
-    for (writers_node, writers) in [("a", 16), ("b", 1)] {
-        let cluster = typed_cluster().await;
+    for (writers_node, writers, read_repair) in [
+        ("a", 16, ReadRepair::Background),
+        ("b", 1, ReadRepair::Background),
+        ("b", 1, ReadRepair::Blocking),
+        ("b", 1, ReadRepair::Off),
+    ] {
+        let cluster = start(move |config| {
+            configure(config);
+            config.repair.read_repair = read_repair;
+        })
+        .await;
         set_round_trip(&cluster, "a", "bc", 4);
         set_round_trip(&cluster, "b", "c", 2);
         let readers_client = gateway_client(&cluster);
@@ -296,7 +305,10 @@ async fn gets_of_a_hot_set_share_reads_and_see_all_acknowledged_writes() {
         };
         // The readers have begun at different times, and now share each read.
         let first_to_finish = ends.iter().map(|ends| ends[9]).min().unwrap();
-        assert!(ends.iter().all(|ends| ends.contains(&first_to_finish)), "{writers_node}: {ends:?}");
+        assert!(
+            ends.iter().all(|ends| ends.contains(&first_to_finish)),
+            "{writers_node}, {read_repair:?}: {ends:?}"
+        );
     }
 }
 
