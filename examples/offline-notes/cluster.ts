@@ -4,12 +4,18 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 
+type Nodes = Record<"a" | "b" | "c", { http: string }>;
+
 export class Cluster {
-  private constructor(
-    readonly nodes: Record<"a" | "b" | "c", { http: string }>,
-    private readonly control: string,
-    readonly stop: () => Promise<unknown>,
-  ) {}
+  readonly nodes: Nodes;
+  readonly stop: () => Promise<unknown>;
+  private readonly control: string;
+
+  private constructor(nodes: Nodes, control: string, stop: () => Promise<unknown>) {
+    this.nodes = nodes;
+    this.control = control;
+    this.stop = stop;
+  }
 
   static async start(...flags: string[]): Promise<Cluster> {
     const binary = process.env.CHINWAG_BINARY ?? "chinwag";

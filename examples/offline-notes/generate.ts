@@ -2,7 +2,7 @@
 
 import { writeFile } from "node:fs/promises";
 import openapiTS, { astToString } from "openapi-typescript";
-import { Cluster } from "./cluster.js";
+import { Cluster } from "./cluster.ts";
 
 const cluster = await Cluster.start();
 const types = await openapiTS(new URL("/v1/openapi.json", cluster.nodes.a.http)).finally(cluster.stop);

@@ -3,8 +3,8 @@ import { afterEach, beforeEach, test } from "node:test";
 import createClient from "openapi-fetch";
 import type * as Y from "yjs";
 import type { paths } from "./api.js";
-import { Cluster } from "./cluster.js";
-import { Notebook } from "./notes.js";
+import { Cluster } from "./cluster.ts";
+import { Notebook } from "./notes.ts";
 
 type Send = (request: Request) => Promise<Response>;
 

@@ -4,7 +4,7 @@ import { fromBase64, toBase64 } from "lib0/buffer";
 import type { Client } from "openapi-fetch";
 import * as Y from "yjs";
 import type { paths } from "./api.js";
-import { type DataType, LocalCopy, type LocalStore } from "./sync.js";
+import { type DataType, LocalCopy, type LocalStore } from "./sync.ts";
 
 function decode(values: string[]): Y.Doc {
   const document = new Y.Doc();

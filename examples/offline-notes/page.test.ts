@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
 import { test } from "node:test";
 import { chromium, type Page } from "playwright-core";
-import { startSite } from "./site.js";
+import { startSite } from "./site.ts";
 
 const untilShown = (page: Page, texts: string[]) =>
   page.waitForFunction((json) => JSON.stringify([...document.querySelectorAll("textarea")].map((it) => it.value)) === json, JSON.stringify(texts));

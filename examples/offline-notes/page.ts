@@ -3,8 +3,8 @@
 import { simpleDiffString } from "lib0/diff";
 import createClient from "openapi-fetch";
 import type { paths } from "./api.js";
-import { Notebook, textOf } from "./notes.js";
-import type { LocalStore } from "./sync.js";
+import { Notebook, textOf } from "./notes.ts";
+import type { LocalStore } from "./sync.ts";
 
 const RETRY_MS = 1000;
 // The keystrokes within this time become one write.

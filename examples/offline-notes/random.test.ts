@@ -5,8 +5,8 @@ import { test } from "node:test";
 import * as prng from "lib0/prng";
 import createClient from "openapi-fetch";
 import type { paths } from "./api.js";
-import { Notebook } from "./notes.js";
-import { Simulator } from "./simulator.js";
+import { Notebook } from "./notes.ts";
+import { Simulator } from "./simulator.ts";
 
 const STEPS = 60;
 const FAULTS = [["heal"], ["partition a | b c"], ["partition a b | c"], ["heal", "kill b", "restart b"], ["heal", "settle"]];
@@ -17,11 +17,13 @@ class RandomRun {
   private readonly syncing = new Set<Notebook>();
   /** The words that were typed into the note `kept`, which no device deletes. */
   private readonly words: string[] = [];
+  private readonly simulator: Simulator;
+  private readonly random: prng.PRNG;
 
-  constructor(
-    private readonly simulator: Simulator,
-    private readonly random: prng.PRNG,
-  ) {}
+  constructor(simulator: Simulator, random: prng.PRNG) {
+    this.simulator = simulator;
+    this.random = random;
+  }
 
   async step(): Promise<void> {
     const device = prng.oneOf(this.random, this.devices);

@@ -1,7 +1,7 @@
 // Serves the web page, beside a temporary cluster that accepts the page's requests.
 
 import { context } from "esbuild";
-import { Cluster } from "./cluster.js";
+import { Cluster } from "./cluster.ts";
 
 export async function startSite() {
   const bundler = await context({

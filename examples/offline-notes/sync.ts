@@ -41,19 +41,26 @@ const REFUSED_STATUSES = [400, 409, 413];
 // openapi-fetch would otherwise encode the text as JSON.
 const RAW_BODY = { bodySerializer: (text: unknown) => text, headers: { "Content-Type": "application/octet-stream" } };
 
+/** The keys that a device copies. */
+type Keys = { bucket: string; prefix: string };
+
 export class LocalCopy {
+  client: Client<paths>;
   /** Receives a call after each batch of changes from the cluster. */
   onChange = () => {};
   /** Receives the concurrent versions of each merge: the cluster's siblings, and any edit that the cluster lacks. */
   onMerge = (_id: string, _siblings: string[], _unsent?: string) => {};
   private lastSync: Promise<unknown> = Promise.resolve();
+  private readonly keys: Keys;
+  private readonly type: DataType;
+  private readonly store: LocalStore;
 
-  constructor(
-    public client: Client<paths>,
-    private readonly keys: { bucket: string; prefix: string },
-    private readonly type: DataType,
-    private readonly store: LocalStore,
-  ) {}
+  constructor(client: Client<paths>, keys: Keys, type: DataType, store: LocalStore) {
+    this.client = client;
+    this.keys = keys;
+    this.type = type;
+    this.store = store;
+  }
 
   /** Returns the stored keys without their prefix, including those that are missing or about to be deleted. */
   ids(): string[] {
