@@ -1,6 +1,6 @@
 # The image contains only a statically linked binary, which runs as a non-root user.
 # The binary is the store alone. With `--build-arg STUDY=1`, the binary also has the study tools.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 ARG STUDY

@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn name_is_validated_on_deserialization() {
-        let bytes = postcard::to_stdvec(&"no spaces please").unwrap();
+        let bytes = postcard::to_vec(&"no spaces please").unwrap();
         assert!(postcard::from_bytes::<Name>(&bytes).is_err());
     }
 }

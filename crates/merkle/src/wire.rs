@@ -25,7 +25,7 @@ pub enum MerkleDecodeError {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("plain structs and sequences of known length always serialize")
+    postcard::to_vec(message).expect("plain structs and sequences of known length always serialize")
 }
 
 /// Decodes a message of any type, after checking its length and that its first byte is [`VERSION`].
@@ -38,8 +38,5 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Merkl
         Some(&VERSION) => {}
         Some(&version) => return Err(MerkleDecodeError::Version(version)),
     }
-    match postcard::take_from_bytes(bytes) {
-        Ok((message, [])) => Ok(message),
-        Ok(_) | Err(_) => Err(MerkleDecodeError::Malformed),
-    }
+    postcard::from_bytes_exact(bytes).map_err(|_malformed| MerkleDecodeError::Malformed)
 }

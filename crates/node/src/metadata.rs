@@ -37,7 +37,7 @@ pub(crate) const ACCESS_POLICY: &str = "access-policy";
 
 /// Encodes a metadata record.
 pub(crate) fn encode(record: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_stdvec(record).expect("plain values always serialize")
+    postcard::to_vec(record).expect("plain values always serialize")
 }
 
 /// The cluster information in the metadata of a stopped node. Missing or corrupt records are skipped.

@@ -1,6 +1,9 @@
 //! The encoding of messages: one protocol version byte, followed by the message in postcard format.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -22,8 +25,8 @@ pub enum DecodeError {
     #[error("message is empty")]
     Empty,
     /// The message cannot be decoded as the expected type.
-    #[error("message is malformed: {0}")]
-    Malformed(#[from] postcard::Error),
+    #[error("message is truncated or malformed")]
+    Malformed(#[from] DeserializerError<UnexpectedEnd, Infallible>),
     /// This many extra bytes follow the message.
     #[error("message has {0} unexpected trailing bytes")]
     Trailing(usize),
@@ -50,9 +53,11 @@ struct ReservingBuffer(Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for ReservingBuffer {
     type Output = Vec<u8>;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         if bytes.len() > MESSAGE_BYTES_TYPICAL {
             self.0.reserve(bytes.len() + MESSAGE_BYTES_TYPICAL);
         }
@@ -61,12 +66,12 @@ impl postcard::ser_flavors::Flavor for ReservingBuffer {
     }
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.push(byte);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
+    fn finalize(self) -> Result<Vec<u8>, Infallible> {
         Ok(self.0)
     }
 }

@@ -346,12 +346,12 @@ type Metadata = BTreeMap<Bytes, Bytes>;
 
 /// An encoded key within a column family. A short key is stored inline, so it needs no allocation and is
 /// compared without following a pointer.
-pub(crate) type RawKey = SmallVec<[u8; 40]>;
+pub(crate) type RawKey = SmallVec<u8, 40>;
 
 /// A set of changes that is applied atomically.
 #[derive(Debug, Clone, Default)]
 pub struct WriteBatch {
-    changes: SmallVec<[BatchEntry; 2]>,
+    changes: SmallVec<BatchEntry, 2>,
     sync: bool,
     is_metadata_expendable: bool,
 }
@@ -369,14 +369,14 @@ impl WriteBatch {
     pub fn put(&mut self, family: ColumnFamily, key: impl AsRef<[u8]>, record: impl Into<Bytes>) {
         self.changes.push(BatchEntry {
             family,
-            key: RawKey::from_slice(key.as_ref()),
+            key: RawKey::from(key.as_ref()),
             record: Some(record.into()),
         });
     }
 
     /// Deletes the record at `key`, if there is one.
     pub fn remove(&mut self, family: ColumnFamily, key: impl AsRef<[u8]>) {
-        self.changes.push(BatchEntry { family, key: RawKey::from_slice(key.as_ref()), record: None });
+        self.changes.push(BatchEntry { family, key: RawKey::from(key.as_ref()), record: None });
     }
 
     /// Requests a sync, so that this batch survives a power loss regardless of the configured durability. The

@@ -132,8 +132,8 @@ pub enum RecordError {
     Checksum,
     /// The checksum matches, but the body cannot be decoded. This indicates a bug in the code that wrote the
     /// record.
-    #[error("cannot decode the record: {0}")]
-    Body(postcard::Error),
+    #[error("cannot decode the record")]
+    Body,
 }
 
 /// The raw key of a key's state in `ColumnFamily::Keys`.
@@ -352,11 +352,10 @@ pub(crate) fn encode_record(family: ColumnFamily, key: &[u8], body: &impl Serial
 /// Encodes `body` between `before` and `after` zero bytes, in one allocation of the exact size.
 pub(crate) fn encode_padded(before: usize, body: &impl Serialize, after: usize) -> Vec<u8> {
     const INFALLIBLE: &str = "the store's own types always serialize into memory";
-    let size: usize =
-        postcard::serialize_with_flavor(body, postcard::ser_flavors::Size::default()).expect(INFALLIBLE);
+    let size = postcard::serialized_size(body).expect(INFALLIBLE);
     let mut bytes = Vec::with_capacity(before + size + after);
     bytes.resize(before, 0);
-    bytes = postcard::to_extend(body, bytes).expect(INFALLIBLE);
+    postcard::to_extend(body, &mut bytes).expect(INFALLIBLE);
     bytes.resize(before + size + after, 0);
     bytes
 }
@@ -381,10 +380,7 @@ pub(crate) fn decode_record<T: DeserializeOwned>(
     record: &[u8],
 ) -> Result<T, RecordError> {
     let body = checked_body(family, key, record)?;
-    match postcard::take_from_bytes(body).map_err(RecordError::Body)? {
-        (value, []) => Ok(value),
-        (_, _left_over) => Err(RecordError::Body(postcard::Error::DeserializeBadEncoding)),
-    }
+    postcard::from_bytes_exact(body).map_err(|_malformed| RecordError::Body)
 }
 
 /// Verifies the record that is stored at `key`, and returns its encoded body.
@@ -413,7 +409,7 @@ pub(crate) fn body(record: &[u8]) -> &[u8] {
 
 fn concat(parts: &[&[u8]]) -> RawKey {
     let mut raw_key = RawKey::new();
-    parts.iter().for_each(|part| raw_key.extend_from_slice(part));
+    parts.iter().for_each(|part| raw_key.extend_from_slice_copy(part));
     raw_key
 }
 

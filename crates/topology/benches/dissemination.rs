@@ -32,8 +32,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         runs.sort_unstable();
         let (median, messages) = runs[runs.len() / 2];
         let (most, _) = runs[runs.len() - 1];
-        let size = postcard::to_stdvec(&configuration)?.len();
-        let message_size = postcard::to_stdvec(&(configuration.id(), report))?.len();
+        let size = postcard::to_vec(&configuration)?.len();
+        let message_size = postcard::to_vec(&(configuration.id(), report))?.len();
         let all = (members - 1 + configuration.voters().count()) * size + messages * message_size;
         let partitions = configuration.parameters().partitions;
         let goal = members.next_power_of_two().ilog2() + 4;

@@ -319,6 +319,6 @@ impl ClusterConfiguration {
 
 /// Returns the first 8 bytes of the MD5 hash of the encoded `configuration`, as a big-endian integer.
 pub(crate) fn digest(configuration: &ClusterConfiguration) -> u64 {
-    let hash = Md5::digest(postcard::to_stdvec(configuration).expect("a configuration always encodes"));
+    let hash = Md5::digest(postcard::to_vec(configuration).expect("a configuration always encodes"));
     u64::from_be_bytes(*hash.first_chunk().expect("an MD5 hash has 16 bytes"))
 }

@@ -30,7 +30,7 @@ impl Quorum {
 /// two quorums need no heap allocation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QuorumRequirement {
-    quorums: SmallVec<[Quorum; 2]>,
+    quorums: SmallVec<Quorum, 2>,
     is_per_zone: bool,
 }
 

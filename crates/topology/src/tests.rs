@@ -352,13 +352,13 @@ proptest! {
     fn configuration_round_trips_and_corruption_does_not_panic(at: prop::sample::Index, byte: u8) {
         let mut cluster = TestCluster::new(4, 2, &[(0, 1); 3]);
         cluster.decide(&leave(0)).unwrap();
-        let mut bytes = postcard::to_stdvec(&cluster.configuration).unwrap();
+        let mut bytes = postcard::to_vec(&cluster.configuration).unwrap();
         prop_assert_eq!(&postcard::from_bytes::<ClusterConfiguration>(&bytes).unwrap(), &cluster.configuration);
         *at.get_mut(&mut bytes) = byte;
         if let Ok(corrupt) = postcard::from_bytes(&bytes) {
             cluster.configuration = corrupt;
             cluster.decide(&ConfigurationChange::default()).ok();
-            prop_assert!(postcard::to_stdvec(&cluster.configuration).is_ok());
+            prop_assert!(postcard::to_vec(&cluster.configuration).is_ok());
         }
     }
 }

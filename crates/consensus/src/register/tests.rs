@@ -448,9 +448,9 @@ fn disk_format_is_stable() {
     let expected =
         [&promised[..], &accepted, &[1, 1, b'1', 0, 1, 0, 1], &created_at, &[3], &created_at, &[1, 1, 0]]
             .concat();
-    assert_eq!(postcard::to_stdvec(sim.members[0].written.record.as_ref().unwrap()).unwrap(), expected);
+    assert_eq!(postcard::to_vec(sim.members[0].written.record.as_ref().unwrap()).unwrap(), expected);
     assert_eq!(
-        postcard::to_stdvec(&GcWatermark { version: 5, created_at_us: 6, ..GcWatermark::default() }).unwrap(),
+        postcard::to_vec(&GcWatermark { version: 5, created_at_us: 6, ..GcWatermark::default() }).unwrap(),
         [0, 0, 0, 0, 5, 6]
     );
 }

@@ -55,7 +55,7 @@ impl AsyncUdpSocket for RecordingSocket {
         _: &mut [IoSliceMut<'_>],
         _: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        match self.arrivals.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) {
+        match self.arrivals.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)) {
             Ok(_) => Poll::Ready(Ok(1)),
             Err(_) => Poll::Pending,
         }

@@ -55,7 +55,7 @@ impl<'a> ReadTable<'a> {
         let missing = self.settings.missing;
         self.rows.iter().map(move |&(entry_index, staleness)| {
             let entry = &self.history.entries()[entry_index as usize];
-            let staleness = Some(staleness).filter(|_| !missing.read_values && !missing.invocations);
+            let staleness = (!missing.read_values && !missing.invocations).then_some(staleness);
             ReadRow {
                 id: entry.id,
                 sent_ms: (!missing.times).then(|| millis(entry.sent_ns)),

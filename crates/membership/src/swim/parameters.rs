@@ -89,7 +89,7 @@ impl ClusterParameters {
     /// Returns a hash of the parameters. Datagrams carry it, so that those from a cluster with other
     /// parameters are dropped.
     pub(super) fn digest(&self) -> u64 {
-        md5_prefix(&postcard::to_stdvec(self).expect("cluster parameters always serialize"))
+        md5_prefix(&postcard::to_vec(self).expect("cluster parameters always serialize"))
     }
 }
 

@@ -238,7 +238,7 @@ impl MemberRecord {
 
     /// Returns the version of this record.
     pub(super) fn record_version(&self) -> RecordVersion {
-        let bytes = postcard::to_stdvec(self).expect("a member record always serializes");
+        let bytes = postcard::to_vec(self).expect("a member record always serializes");
         RecordVersion { generation: self.generation, revision: self.revision, digest: md5_prefix(&bytes) }
     }
 

@@ -17,8 +17,10 @@
 
 mod record_list;
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -74,12 +76,12 @@ pub enum WireError {
     ParameterMismatch,
 }
 
-impl From<postcard::Error> for WireError {
-    fn from(error: postcard::Error) -> Self {
+impl From<DeserializerError<UnexpectedEnd, Infallible>> for WireError {
+    fn from(error: DeserializerError<UnexpectedEnd, Infallible>) -> Self {
         match error {
             // A type's own validation failed during deserialization.
-            postcard::Error::SerdeDeCustom => Self::OutOfRange("a value is out of bounds".to_owned()),
-            error => Self::Malformed(error.to_string()),
+            DeserializerError::Custom(_) => Self::OutOfRange("a value is out of bounds".to_owned()),
+            _ => Self::Malformed("a value is truncated or malformed".to_owned()),
         }
     }
 }
@@ -388,7 +390,7 @@ fn strip_version(bytes: &[u8], bytes_max: usize) -> Result<&[u8], WireError> {
 }
 
 fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("gossip messages always serialize")
+    postcard::to_vec(message).expect("gossip messages always serialize")
 }
 
 #[cfg(test)]

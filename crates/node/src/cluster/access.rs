@@ -339,6 +339,6 @@ impl AccessControl {
 }
 
 fn read_policy(store: &Store) -> Result<AccessPolicy, Box<dyn std::error::Error>> {
-    let stored = store.metadata(metadata::ACCESS_POLICY)?;
-    Ok(stored.map(|bytes| postcard::from_bytes(&bytes)).transpose()?.unwrap_or_default())
+    let Some(bytes) = store.metadata(metadata::ACCESS_POLICY)? else { return Ok(AccessPolicy::default()) };
+    postcard::from_bytes(&bytes).map_err(|_malformed| "the stored record is malformed".into())
 }

@@ -64,7 +64,7 @@ pub(crate) struct ClusterView {
 }
 
 /// A vector with one element per replica of a key. It does not allocate for up to three replicas.
-pub(crate) type PerReplica<T> = SmallVec<[T; 3]>;
+pub(crate) type PerReplica<T> = SmallVec<T, 3>;
 
 /// A replica to send a request to. For a fallback, `hint_for` is the primary that it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,7 +17,6 @@ use chinwag_protocol::wire::{
 use chinwag_safety::without_rule;
 use chinwag_storage::{ClientContext, Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
 use chinwag_topology::{Quorum, QuorumRequirement};
-use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::bounded::{BoundedGet, level_for_bound};
@@ -120,7 +119,7 @@ impl Coordinator {
             if session.as_ref().is_some_and(|it| it.is_local) {
                 let target = self.local_target(&view, &location)?;
                 let quorum = Quorum { replicas: [target.replica].into(), needed: 1 };
-                return Ok((QuorumRequirement::from_iter([quorum]), smallvec![target]));
+                return Ok((QuorumRequirement::from_iter([quorum]), [target].into()));
             }
             let requirement = view.configuration.read_requirement(location.group, &rule);
             let mut list =
@@ -215,7 +214,7 @@ impl Coordinator {
         let is_decided = targets.is_empty() || progress.shortfall(&requirement).is_none();
         let get = BlockedGet { outcome, progress, requirement, spares, failed: Vec::new() };
         let blocked = if is_decided {
-            self.execute(&mut smallvec![get.finish()]);
+            self.execute(&mut [get.finish()].into());
             None
         } else {
             Some(Box::new(get))

@@ -29,7 +29,7 @@ pub(super) use get::PendingGet;
 pub(super) use put::PendingPut;
 pub(super) use read_repair::{BlockedGet, PendingRepair, RepairProgress};
 use request::PendingRequest;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::error::ReplicaError;
@@ -244,7 +244,7 @@ impl<A> CoordinatorAction<A> {
 }
 
 /// The actions that result from one event. There is usually at most one.
-pub(super) type CoordinatorActions<A> = SmallVec<[CoordinatorAction<A>; 2]>;
+pub(super) type CoordinatorActions<A> = SmallVec<CoordinatorAction<A>, 2>;
 
 /// A read or write to send to some replicas.
 #[derive(Debug)]
@@ -424,7 +424,7 @@ impl<A> PendingRequests<A> {
         {
             actions.push(CoordinatorAction::Send(ReplicaRequest {
                 new_dot: None,
-                ..pending.replica_request(smallvec![(tag, target)])
+                ..pending.replica_request([(tag, target)].into())
             }));
         }
     }

@@ -33,7 +33,7 @@ pub(super) struct WriteQuorum {
     /// The quorum of the current primaries and, during a move, that of the old primaries (a joint quorum).
     pub(super) requirement: QuorumRequirement,
     /// For each quorum of the requirement, the number of fallbacks that may count towards it.
-    allowed_fallbacks: SmallVec<[usize; 2]>,
+    allowed_fallbacks: SmallVec<usize, 2>,
     /// Further quorums, towards which no fallback counts.
     strict_quorums: Vec<Quorum>,
     /// The primaries known to have missed the write, with no fallback storing it for them.
@@ -356,7 +356,7 @@ mod tests {
     ) -> WriteQuorum {
         let mut write_quorum = WriteQuorum {
             requirement: QuorumRequirement::from_iter([quorum([1, 2, 3], 3)]),
-            allowed_fallbacks: SmallVec::from_slice(&[allowed_fallbacks]),
+            allowed_fallbacks: [allowed_fallbacks].into(),
             ..WriteQuorum::default()
         };
         results.into_iter().for_each(|result| write_quorum.record(result));

@@ -192,9 +192,7 @@ impl Coordinator {
         self.context.tasks.spawn(async move {
             let verdicts = this.context.run_until_cancelled(this.check_staleness(vec![read], deadline)).await;
             if let Some(&[verdict]) = verdicts.as_deref() {
-                this.execute(&mut smallvec::smallvec![CoordinatorAction::respond_with_staleness(
-                    *response, verdict
-                )]);
+                this.execute(&mut [CoordinatorAction::respond_with_staleness(*response, verdict)].into());
             }
         });
     }

@@ -289,9 +289,9 @@ fn decode_metadata<T: DeserializeOwned>(record: Option<Bytes>, name: &str) -> Re
 
 fn known_members(store: &Store) -> Result<Vec<PersistedMember>, StartError> {
     let Some(bytes) = store.metadata(metadata::MEMBERS)? else { return Ok(Vec::new()) };
-    Ok(postcard::from_bytes(&bytes).unwrap_or_else(|error| {
+    Ok(postcard::from_bytes(&bytes).unwrap_or_else(|_malformed| {
         // The list only saves the node from contacting its seeds, so losing it is harmless.
-        tracing::warn!(%error, "failed to load the persisted member list; ignoring it");
+        tracing::warn!("the persisted member list is malformed; ignoring it");
         Vec::new()
     }))
 }

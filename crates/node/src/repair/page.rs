@@ -60,12 +60,12 @@ pub(super) fn pack(states: &[OutgoingState]) -> Result<Bytes, ExchangeError> {
     for (index, OutgoingState { key: StoreKey { bucket, position, key }, state, omitted }) in
         states.iter().enumerate()
     {
-        bytes = append(bytes, &(bucket, Some(*position).filter(|&position| position != md5(key)), key));
+        append(&mut bytes, &(bucket, Some(*position).filter(|&position| position != md5(key)), key));
         bytes.extend_from_slice(state.as_bytes());
         omissions.extend((!omitted.is_empty()).then_some((index, omitted)));
     }
     if !omissions.is_empty() {
-        bytes = append(bytes, &omissions);
+        append(&mut bytes, &omissions);
     }
     if get_maximum_output_size(bytes.len()) >= PAGE_BYTES_LIMIT {
         // A page ends with the key that fills it.
@@ -75,8 +75,8 @@ pub(super) fn pack(states: &[OutgoingState]) -> Result<Bytes, ExchangeError> {
     Ok(compress_prepend_size(&bytes).into())
 }
 
-fn append(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, bytes).expect("the parts of a page always serialize")
+fn append(bytes: &mut Vec<u8>, value: &impl Serialize) {
+    postcard::to_extend(value, bytes).expect("the parts of a page always serialize");
 }
 
 /// Returns the size that a page has without compression, according to its first bytes.

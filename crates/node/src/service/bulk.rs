@@ -389,7 +389,7 @@ fn exported_data(state: &KeyState, bucket: &Bucket, now_ms: u64) -> Option<Expor
     }
     let state = state.renumbered(FIRST_EXPORTED_DOT).expect("sequence numbers from 1 do not overflow");
     let count = state.siblings().len().try_into().expect("a state fits into a message");
-    let state = postcard::to_stdvec(&state).expect("a key state always serializes").into();
+    let state = postcard::to_vec(&state).expect("a key state always serializes").into();
     Some(if has_value {
         ExportedData::Siblings { count, state }
     } else {

@@ -345,7 +345,7 @@ impl AccessPolicy {
     }
 
     fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("plain values always serialize")
+        postcard::to_vec(self).expect("plain values always serialize")
     }
 
     fn write_role(

@@ -261,7 +261,7 @@ async fn devices_catch_up_although_the_configuration_changes_during_every_compar
     cluster.nodes.network().set_links(&NodeSelector::nodes(["d"]), &NodeSelector::All, distant);
     let mut interval = tokio::time::interval(Duration::from_millis(550));
     let change_configuration = async {
-        for hours in 1.. {
+        for hours in 1..u64::MAX {
             interval.tick().await;
             let delete_retention = Some(Duration::from_hours(hours));
             let settings =

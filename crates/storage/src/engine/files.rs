@@ -18,7 +18,7 @@ pub(super) enum LoadedFile<T> {
 /// Replaces the file at `path` with `value` and a checksum. After a power loss the file has its old or its
 /// new contents.
 pub(super) fn store(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let mut bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let mut bytes = postcard::to_vec(value).map_err(io::Error::other)?;
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
     replace(path, &bytes)
 }

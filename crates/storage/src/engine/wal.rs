@@ -244,7 +244,7 @@ impl Wal {
     fn record(&mut self, entry: &SyncLogEntry) -> io::Result<()> {
         let sync_log = &mut self.segment.sync_log;
         let mut frame = [&[0; HEADER_BYTES][..], &self.written.to_le_bytes()].concat();
-        frame = postcard::to_extend(entry, frame).map_err(io::Error::other)?;
+        postcard::to_extend(entry, &mut frame).map_err(io::Error::other)?;
         let (header, body) = frame.split_at_mut(HEADER_BYTES);
         write_header(header, body.len(), xxh3_64(body));
         sync_log.append(&*self.device, &frame)?;

@@ -65,9 +65,9 @@ fn timestamp_and_expiry_encoding_is_stable() {
     let content = Content::Expiring { value: Bytes::from_static(b"v"), expires_at_ms: 300 };
     state.put_lww(Dot::new(Actor(5), 3), HlcTimestamp::at(1), content);
     // 1 sibling: 5:3, HLC timestamp 65536, expiring value "v" at 300 | 1 run: 5 1 +2
-    assert_eq!(hex(&postcard::to_stdvec(&state).unwrap()), "01050301808004020176ac0201050102");
+    assert_eq!(hex(&postcard::to_vec(&state).unwrap()), "01050301808004020176ac0201050102");
     state.free_expired_values(300);
-    assert_eq!(hex(&postcard::to_stdvec(&state).unwrap()), "0105030180800404ac0201050102");
+    assert_eq!(hex(&postcard::to_vec(&state).unwrap()), "0105030180800404ac0201050102");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn typed_element_encoding_is_stable() {
         (Element::Subtotal { base: Dot::new(Actor(5), 3), sum: -1 }, "0301050301"),
         (Element::Expiry(change), "03020400000000000000070800"),
     ] {
-        assert_eq!(hex(&postcard::to_stdvec(&Content::Typed(element.into())).unwrap()), expected);
+        assert_eq!(hex(&postcard::to_vec(&Content::Typed(element.into())).unwrap()), expected);
     }
 }
 
@@ -151,12 +151,12 @@ fn intact_record_under_the_wrong_key_is_rejected() {
     let other = encode_record(ColumnFamily::Keys, &raw_key, &u8::MAX);
     assert!(matches!(
         decode_record::<KeyState>(ColumnFamily::Keys, &raw_key, &other),
-        Err(RecordError::Body(_))
+        Err(RecordError::Body)
     ));
     let longer = encode_record(ColumnFamily::Keys, &raw_key, &(state(), 0u8));
     assert!(matches!(
         decode_record::<KeyState>(ColumnFamily::Keys, &raw_key, &longer),
-        Err(RecordError::Body(_))
+        Err(RecordError::Body)
     ));
 }
 

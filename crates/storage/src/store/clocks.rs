@@ -82,7 +82,7 @@ impl GroupClocks {
         let compute = || {
             let mut clock = self.clocks.get(group).cloned().unwrap_or_default();
             clock.subtract(excluded);
-            entry_hash(tree_key, b"clock", &postcard::to_stdvec(&clock).expect("a clock always serializes"))
+            entry_hash(tree_key, b"clock", &postcard::to_vec(&clock).expect("a clock always serializes"))
         };
         if excluded.is_empty() { *self.hashes.or_insert_with(group, compute) } else { compute() }
     }

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 /// For each partition, its replica groups in order of replication class. Most partitions have one group.
 #[derive(Debug)]
-pub(super) struct GroupMap<V>(Vec<SmallVec<[(ReplicaGroup, V); 1]>>);
+pub(super) struct GroupMap<V>(Vec<SmallVec<(ReplicaGroup, V), 1>>);
 
 impl<V> GroupMap<V> {
     pub(super) const fn new() -> Self {

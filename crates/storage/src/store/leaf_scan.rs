@@ -161,7 +161,7 @@ impl StoreState {
                 Ok((key, state)) => {
                     let entry_hash = entry_hash_of(self.forest.tree_key(), raw_key, record);
                     range.entries.lock().insert(
-                        RawKey::from_slice(raw_key),
+                        RawKey::from(raw_key.as_ref()),
                         TreeEntry { position: key.position, entry_hash },
                     );
                     stored_dots.extend(state.siblings().iter().map(|sibling| sibling.dot));

@@ -17,7 +17,7 @@ pub(super) fn put(batch: &mut WriteBatch, name: &str, value: &[u8]) {
 
 /// Adds the record `name` to `batch`, with `value` in the postcard format.
 pub(super) fn put_encoded(batch: &mut WriteBatch, name: &str, value: &impl Serialize) {
-    put(batch, name, &postcard::to_stdvec(value).expect("metadata always serializes"));
+    put(batch, name, &postcard::to_vec(value).expect("metadata always serializes"));
 }
 
 impl StoreState {

@@ -525,7 +525,7 @@ impl StoreState {
         group: ReplicaGroup,
         changed_actors: impl IntoIterator<Item = Actor>,
     ) {
-        let mut actors: SmallVec<[Actor; 4]> = changed_actors.into_iter().collect();
+        let mut actors: SmallVec<Actor, 4> = changed_actors.into_iter().collect();
         if let Some(stale_actors) = self.stale_clock_actors.remove(&group) {
             // WAL recovery recognizes a reset by these removals.
             for actor in stale_actors {
@@ -560,7 +560,7 @@ impl StoreState {
     ) {
         let Some(unsaved) = self.unsaved.get(group) else { return };
         let removed = before.siblings_missing_from(after).map(|it| it.dot).filter(|&dot| !after.has(dot));
-        let removed: SmallVec<[Actor; 4]> =
+        let removed: SmallVec<Actor, 4> =
             removed.filter(|&dot| unsaved.contains(dot)).map(|dot| dot.actor).collect();
         without_rule!(StoreClockOnRemoval, return);
         self.put_clock(batch, group, removed);

@@ -41,7 +41,7 @@ impl EncodedState {
 pub(super) struct StagedWrites<'a> {
     pub(super) batch: WriteBatch,
     /// The keys that have changed for watchers.
-    changed_keys: SmallVec<[&'a StoreKey; 1]>,
+    changed_keys: SmallVec<&'a StoreKey, 1>,
     /// A position whose Merkle leaf has become so large that its split cannot wait.
     oversized_leaf: Option<(ReplicaGroup, u128)>,
     max_plausible_timestamp: OnceCell<Option<HlcTimestamp>>,

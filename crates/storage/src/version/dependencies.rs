@@ -145,7 +145,7 @@ impl Dependencies {
     /// Encodes the dependencies as they are stored with a version; see [`StoredSibling::dependencies`].
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("numbers always serialize").into()
+        postcard::to_vec(self).expect("numbers always serialize").into()
     }
 
     /// Decodes `bytes`. An empty slice means no dependencies. Returns `None` if the bytes are malformed.

@@ -35,12 +35,12 @@ const RUNS_INLINE: usize = 3;
 pub struct DotSet {
     /// The first dot and the last sequence number of each run, in order. Runs neither overlap nor touch, and
     /// none contains sequence number 0.
-    runs: SmallVec<[(Dot, u64); RUNS_INLINE]>,
+    runs: SmallVec<(Dot, u64), RUNS_INLINE>,
 }
 
 impl DotSet {
     /// The empty set.
-    pub const EMPTY: Self = Self { runs: SmallVec::new_const() };
+    pub const EMPTY: Self = Self { runs: SmallVec::new() };
 
     /// Adds exactly this dot, and returns true if it was missing. A dot with sequence number 0 identifies no
     /// version and is ignored.
@@ -127,7 +127,7 @@ impl DotSet {
             let after = (end > last).then(|| (Dot::new(actor, last + 1), end));
             before.into_iter().chain(after)
         };
-        let left: SmallVec<[_; 2]> = self.runs[touched.clone()].iter().flat_map(remainder).collect();
+        let left: SmallVec<_, 2> = self.runs[touched.clone()].iter().flat_map(remainder).collect();
         self.replace(touched, &left);
     }
 
@@ -147,7 +147,7 @@ impl DotSet {
         if indices.len() > common {
             self.runs.drain(indices.start + common..indices.end);
         } else if runs.len() > common {
-            self.runs.insert_from_slice(indices.start + common, &runs[common..]);
+            self.runs.insert_from_slice_copy(indices.start + common, &runs[common..]);
         }
     }
 
@@ -162,7 +162,7 @@ impl DotSet {
     /// The subset with the dots of one actor.
     pub(crate) fn of_actor(&self, actor: Actor) -> Self {
         let runs = self.overlapping_runs(Dot::new(actor, 0), Dot::new(actor, u64::MAX));
-        Self { runs: SmallVec::from_slice(&self.runs[runs]) }
+        Self { runs: SmallVec::from(&self.runs[runs]) }
     }
 
     /// The number of runs of one actor.

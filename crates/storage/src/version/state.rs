@@ -8,7 +8,7 @@
 use super::{ClientContext, Dot, DotSet, Element, HlcTimestamp, LwwTime, WriteLineage, wire};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -141,7 +141,7 @@ impl PartialEq for StoredSibling {
 }
 
 /// The siblings of a key, stored inline in the common case of one.
-pub(super) type Siblings = SmallVec<[StoredSibling; 1]>;
+pub(super) type Siblings = SmallVec<StoredSibling, 1>;
 
 /// The time at which a version was written, by its coordinator's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -269,7 +269,7 @@ pub struct MergeReport {
 impl KeyState {
     /// A state without siblings, in which every version in `context` is superseded.
     pub(crate) const fn context_only(context: DotSet) -> Self {
-        Self { siblings: SmallVec::new_const(), context }
+        Self { siblings: SmallVec::new(), context }
     }
 
     /// Applies a write that this replica coordinates: drops the siblings that the writer had seen, and adds
@@ -324,13 +324,9 @@ impl KeyState {
         assert!(!self.context.contains(dot), "dot {dot:?} already names a version");
         let is_later = self.timestamp().is_none_or(|current| current < timestamp) || timestamp.is_max();
         assert!(is_later, "the key has a version later than {timestamp:?}");
-        self.siblings = smallvec![StoredSibling {
-            dot,
-            written: WrittenAt::Hlc(time),
-            content,
-            dependencies,
-            lineage: None
-        }];
+        self.siblings =
+            [StoredSibling { dot, written: WrittenAt::Hlc(time), content, dependencies, lineage: None }]
+                .into();
         self.context.advance(dot);
     }
 

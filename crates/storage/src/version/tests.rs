@@ -120,7 +120,7 @@ proptest! {
         // Equal sets are equal values regardless of insertion order, and the encoding round-trips.
         let again: DotSet = model.iter().rev().copied().collect();
         prop_assert_eq!(&again, &set);
-        let bytes = postcard::to_stdvec(&set).unwrap();
+        let bytes = postcard::to_vec(&set).unwrap();
         prop_assert_eq!(postcard::from_bytes::<DotSet>(&bytes).unwrap(), set);
     }
 
@@ -138,7 +138,7 @@ proptest! {
         check_join(&one, &two, &three);
         let both = merged(&one, &two);
         prop_assert_eq!(both.timestamp(), one.timestamp().max(two.timestamp()), "the latest, whatever contexts say");
-        let bytes = postcard::to_stdvec(&both).unwrap();
+        let bytes = postcard::to_vec(&both).unwrap();
         prop_assert_eq!(postcard::from_bytes::<KeyState>(&bytes).unwrap(), both);
     }
 
@@ -165,9 +165,9 @@ proptest! {
 
     #[test]
     fn a_state_has_one_encoding(state in states(), other in states()) {
-        let bytes = postcard::to_stdvec(&state).unwrap();
+        let bytes = postcard::to_vec(&state).unwrap();
         prop_assert_eq!(postcard::from_bytes::<KeyState>(&bytes).unwrap(), state.clone());
-        prop_assert_eq!(bytes == postcard::to_stdvec(&other).unwrap(), state == other);
+        prop_assert_eq!(bytes == postcard::to_vec(&other).unwrap(), state == other);
     }
 
     #[test]
@@ -183,7 +183,7 @@ proptest! {
 #[test]
 fn runs_out_of_order_are_rejected() {
     let decode =
-        |runs: Vec<(Actor, u64, u64)>| postcard::from_bytes::<DotSet>(&postcard::to_stdvec(&runs).unwrap());
+        |runs: Vec<(Actor, u64, u64)>| postcard::from_bytes::<DotSet>(&postcard::to_vec(&runs).unwrap());
     assert!(decode(vec![(A, 1, 0), (A, 3, 2), (B, 7, 0)]).is_ok());
     for (runs, why) in [
         (vec![(A, 1, 1), (A, 3, 0)], "they touch"),
@@ -292,7 +292,7 @@ fn state_with_two_lww_versions_is_rejected() {
     };
     let siblings = vec![sibling(1), sibling(2)];
     let context: DotSet = siblings.iter().map(|it| it.dot).collect();
-    let bytes = postcard::to_stdvec(&(&siblings, &context)).unwrap();
+    let bytes = postcard::to_vec(&(&siblings, &context)).unwrap();
     assert!(postcard::from_bytes::<KeyState>(&bytes).is_err());
     assert!(KeyState::checked(siblings[1..].to_vec(), context).is_some());
 }

@@ -147,10 +147,7 @@ impl ContextKey {
         if u128::from_be_bytes(*tag) != self.tag(version, body, subject) {
             return Err(ContextTokenError::Foreign);
         }
-        match postcard::take_from_bytes(body) {
-            Ok((body, [])) => Ok(body),
-            Ok(_) | Err(_) => Err(ContextTokenError::Malformed),
-        }
+        postcard::from_bytes_exact(body).map_err(|_malformed| ContextTokenError::Malformed)
     }
 
     fn tag(&self, version: u8, body: &[u8], subject: &[&[u8]]) -> u128 {

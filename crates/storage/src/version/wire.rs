@@ -24,7 +24,7 @@ use super::{Actor, Dot, DotSet, HlcTimestamp, KeyState, LwwTime, StoredSibling, 
 use bytes::Bytes;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use smallvec::{Array, SmallVec};
+use smallvec::SmallVec;
 use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Serialize for DotSet {
 
 impl<'de> Deserialize<'de> for DotSet {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let runs: SmallVec<[(Actor, u64, u64); 4]> = few(deserializer)?;
+        let runs: SmallVec<(Actor, u64, u64), 4> = few(deserializer)?;
         let mut set = Self::default();
         for (actor, first, extra) in runs {
             first
@@ -51,13 +51,13 @@ impl<'de> Deserialize<'de> for DotSet {
 
 /// Deserializes a sequence that is usually short. Allocates for the items that actually arrive, not for the
 /// announced length.
-fn few<'de, D: Deserializer<'de>, A: Array<Item: Deserialize<'de>>>(
+fn few<'de, D: Deserializer<'de>, T: Deserialize<'de>, const N: usize>(
     deserializer: D,
-) -> Result<SmallVec<A>, D::Error> {
-    struct ShortSeqVisitor<A: Array>(SmallVec<A>);
+) -> Result<SmallVec<T, N>, D::Error> {
+    struct ShortSeqVisitor<T, const N: usize>(SmallVec<T, N>);
 
-    impl<'de, A: Array<Item: Deserialize<'de>>> Visitor<'de> for ShortSeqVisitor<A> {
-        type Value = SmallVec<A>;
+    impl<'de, T: Deserialize<'de>, const N: usize> Visitor<'de> for ShortSeqVisitor<T, N> {
+        type Value = SmallVec<T, N>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("a sequence")

@@ -69,7 +69,7 @@ fn quorums_overlap(seed: u64) -> bool {
         let before = std::mem::replace(&mut cluster.configuration, faulty.configuration);
         let after = &cluster.configuration;
         assert_eq!(
-            &postcard::from_bytes::<ClusterConfiguration>(&postcard::to_stdvec(after).unwrap()).unwrap(),
+            &postcard::from_bytes::<ClusterConfiguration>(&postcard::to_vec(after).unwrap()).unwrap(),
             after
         );
         for (group, _) in after.placements() {
@@ -220,7 +220,7 @@ fn new_bucket_joins_a_class_by_its_current_replication_factor() {
     }
     cluster.decide(&set_n(2, 3)).unwrap();
     let decoded: ClusterConfiguration =
-        postcard::from_bytes(&postcard::to_stdvec(&cluster.configuration).unwrap()).unwrap();
+        postcard::from_bytes(&postcard::to_vec(&cluster.configuration).unwrap()).unwrap();
     assert_eq!(decoded, cluster.configuration);
     let classes =
         decoded.buckets().iter().map(|bucket| (bucket.class(decoded.parameters()), bucket.n.unwrap().get()));

@@ -123,7 +123,7 @@ enum BackupChunk {
 
 impl BackupChunk {
     fn encode(&self) -> io::Result<Vec<u8>> {
-        postcard::to_stdvec(self).map_err(io::Error::other)
+        postcard::to_vec(self).map_err(io::Error::other)
     }
 
     fn decode(body: &[u8]) -> Result<Self, BackupFileError> {

@@ -110,12 +110,9 @@ impl FromStr for ChangeCursor {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("plain values always serialize")
+    postcard::to_vec(value).expect("plain values always serialize")
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CursorError> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
-        Ok(_) | Err(_) => Err(CursorError),
-    }
+    postcard::from_bytes_exact(bytes).map_err(|_malformed| CursorError)
 }

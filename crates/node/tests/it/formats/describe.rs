@@ -4,14 +4,18 @@
 //! variants of one shape, have changed places. The description names each position, and reveals such a change.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 
 use postcard::de_flavors::Slice;
-use postcard::{Error, Result};
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::Deserialize;
 use serde::de::{
-    DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess, VariantAccess, Visitor,
+    DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer, MapAccess, SeqAccess,
+    VariantAccess, Visitor,
 };
 
+type Error = DeserializerError<UnexpectedEnd, Infallible>;
+type Result<T> = std::result::Result<T, Error>;
 type Names = &'static [&'static str];
 
 /// For each variant of each enum that has occurred, as `Enum::Variant`, whether the variant has occurred too.
@@ -85,7 +89,7 @@ impl<'de> Deserializer<'de> for &mut Describer<'_, 'de> {
     serde::forward_to_deserialize_any!(i8 i16 i32 f32 char str bytes unit_struct identifier ignored_any);
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value> {
-        Err(Error::NotYetImplemented)
+        Err(Error::UnsupportedDeserAny)
     }
 
     fn is_human_readable(&self) -> bool {
@@ -135,7 +139,7 @@ impl<'de> Deserializer<'de> for &mut Describer<'_, 'de> {
 
     fn deserialize_enum<V: Visitor<'de>>(self, name: &str, variants: Names, visitor: V) -> Result<V::Value> {
         let index: usize = self.read()?;
-        self.text += variants.get(index).ok_or(Error::DeserializeBadEnum)?;
+        self.text += variants.get(index).ok_or_else(|| Error::custom("unknown variant"))?;
         for (other_index, variant) in variants.iter().enumerate() {
             *self.coverage.entry(format!("{name}::{variant}")).or_default() |= other_index == index;
         }
@@ -193,7 +197,7 @@ impl<'de> EnumAccess<'de> for Variant<'_, '_, 'de> {
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self)> {
-        Ok((seed.deserialize(self.index.into_deserializer())?, self))
+        Ok((seed.deserialize(IntoDeserializer::<Error>::into_deserializer(self.index))?, self))
     }
 }
 

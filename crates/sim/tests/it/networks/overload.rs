@@ -278,7 +278,7 @@ async fn gets_of_a_hot_set_share_reads_and_see_all_acknowledged_writes() {
         let writer = async |writer: u64| {
             // Writers in lockstep would leave the key without a write between their rounds.
             sleep(Duration::from_millis(writer)).await;
-            for round in 0.. {
+            for round in 0..u32::MAX {
                 writers_client.add_members("set", [format!("{writer}/{round}")]).await.unwrap();
                 acknowledged.update(|count| count + 1);
             }

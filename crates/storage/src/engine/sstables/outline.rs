@@ -152,10 +152,11 @@ fn outline_entry(stored: &InternalValue) -> Entry {
 }
 
 fn encode(key: &[u8], value: &impl Serialize) -> io::Result<InternalValue> {
-    let bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(value).map_err(io::Error::other)?;
     Ok(InternalValue::from_components(key, bytes, 0, ValueType::Value))
 }
 
 fn decode<T: DeserializeOwned>(stored: &InternalValue) -> io::Result<T> {
-    postcard::from_bytes(&stored.value).map_err(io::Error::other)
+    postcard::from_bytes(&stored.value)
+        .map_err(|_malformed| io::Error::other("an entry of the outline is malformed"))
 }

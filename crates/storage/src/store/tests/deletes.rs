@@ -643,12 +643,12 @@ impl SimCluster {
     /// Ends all faults, and runs anti-entropy until nothing changes.
     fn heal(&mut self) -> CheckResult {
         self.exchanges.clear();
-        for node in 0..NODES {
-            self.nodes[node].up = true;
+        for node in &mut self.nodes {
+            node.up = true;
             // A scan detects the corrupt records.
-            self.nodes[node].store.scan(None, usize::MAX).unwrap();
-            rebuild_all_leaves(&self.nodes[node].store);
-            self.nodes[node].is_corrupt = false;
+            node.store.scan(None, usize::MAX).unwrap();
+            rebuild_all_leaves(&node.store);
+            node.is_corrupt = false;
         }
         while !self.in_flight.is_empty() {
             self.deliver()?;

@@ -163,7 +163,7 @@ impl Replicas {
     }
 
     fn stored_bytes(&self, replica: usize) -> usize {
-        postcard::to_stdvec(&self.state(replica)).unwrap().len()
+        postcard::to_vec(&self.state(replica)).unwrap().len()
     }
 
     /// The value on one replica, as the name and the value of each entry without a separator.
@@ -377,7 +377,7 @@ fn a_delta_carries_all_elements_of_one_write() {
         written.unwrap().unwrap()
     });
     let delta: StateDelta = after.state.delta(after.dot).unwrap();
-    assert!(postcard::to_stdvec(&delta).unwrap().len() < 200);
+    assert!(postcard::to_vec(&delta).unwrap().len() < 200);
     assert_eq!(delta.reconstruct(&before.state).as_ref(), Some(&*after.state));
     assert_eq!(&store.clock(group(0)), after.state.context());
 }

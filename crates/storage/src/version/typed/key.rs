@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_safety::without_rule;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::lifetime::{NEVER, REPLACED, TimedVersion, finite};
 use super::{Element, EntryName, ExpiryChange, LifetimeId};
@@ -43,7 +43,7 @@ pub struct TypedKey {
     has_new_expiry: bool,
 }
 
-type Entries = BTreeMap<EntryName, SmallVec<[EntryVersion; 1]>>;
+type Entries = BTreeMap<EntryName, SmallVec<EntryVersion, 1>>;
 
 /// An [`Element::Entry`] with its increments.
 #[derive(Debug, Clone, Default)]
@@ -200,14 +200,14 @@ impl TypedKey {
             self.expired.remove(&name);
         }
         let version = self.new_version(Some(value));
-        self.entries.insert(name, smallvec![version]);
+        self.entries.insert(name, [version].into());
     }
 
     /// Adds `amount` to an entry, which is created if it is missing. The increment has no visible effect unless
     /// the entry is a [counter](Self::counter).
     pub fn increment(&mut self, name: EntryName, amount: i64) {
         let zero = self.new_version(None);
-        if let Some(winner) = self.entries.entry(name).or_insert_with(|| smallvec![zero]).last_mut() {
+        if let Some(winner) = self.entries.entry(name).or_insert_with(|| [zero].into()).last_mut() {
             *winner.increment.get_or_insert(0) += i128::from(amount);
         }
     }

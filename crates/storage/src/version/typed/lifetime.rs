@@ -165,8 +165,8 @@ impl KeyState {
 
     /// The siblings that hold a value or an entry. An entry expires at the latest time among the changes that
     /// apply to it, or else at its own time.
-    pub(super) fn timed_versions(&self) -> SmallVec<[TimedVersion<'_>; 2]> {
-        let mut changes: SmallVec<[_; 2]> = self.expiry_changes().map(|(_, change)| change).collect();
+    pub(super) fn timed_versions(&self) -> SmallVec<TimedVersion<'_>, 2> {
+        let mut changes: SmallVec<_, 2> = self.expiry_changes().map(|(_, change)| change).collect();
         changes.sort_unstable_by_key(|change| change.lifetime);
         let changes_of = |lifetime| {
             let first = changes.partition_point(|change| change.lifetime < lifetime);

@@ -76,8 +76,8 @@ fn blocking_repair() -> Fixture {
     let (_, mut outcome) = get_that_needs_repair();
     let progress = *outcome.repair.take().unwrap();
     Fixture::begin_with(|view, primaries| {
-        let stale = PerReplica::from_slice(&progress.stale);
-        let spares = SpareReplicas::new(&ReadPolicy::DEFAULT, smallvec![primaries[2]], |_| ());
+        let stale = PerReplica::from(&progress.stale[..]);
+        let spares = SpareReplicas::new(&ReadPolicy::DEFAULT, [primaries[2]].into(), |_| ());
         let get =
             BlockedGet { outcome, progress, requirement: any_replicas(view, 2), spares, failed: Vec::new() };
         (RequestKind::ReadRepair(PendingRepair { state: state(1), blocked: Some(Box::new(get)) }), stale)
