@@ -340,6 +340,8 @@ fn parse_timeout(text: &str) -> Result<Duration, ParseTimeoutError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -363,10 +365,10 @@ mod tests {
         assert_eq!(with_port("db.internal").unwrap(), "db.internal:7001");
         assert_eq!(resolve_all(&names(&["127.0.0.1:port", "127.0.0.1:7002"])).unwrap(), both[..1]);
         for url in ["http://127.0.0.1:8001", "https://db.internal/"] {
-            assert!(matches!(resolve_all(&names(&[url])), Err(AddressError::Url(_))), "{url}");
+            assert_matches!(resolve_all(&names(&[url])), Err(AddressError::Url(_)), "{url}");
         }
         for wrong in ["", "7002", ":7001", "127.0.0.1:", "127.0.0.1:70010"] {
-            assert!(matches!(resolve_all(&names(&[wrong])), Err(AddressError::Malformed(_))), "{wrong}");
+            assert_matches!(resolve_all(&names(&[wrong])), Err(AddressError::Malformed(_)), "{wrong}");
         }
     }
 }

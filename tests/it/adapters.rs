@@ -1,5 +1,6 @@
 //! Tests the adapter protocol, the conformance test and `chinwag lag` with the toy store in the folder `adapters`.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::process::Command;
@@ -84,7 +85,7 @@ async fn failed_adapter_ends_the_run_and_keeps_the_history() {
         let operations = History::read(BufReader::new(File::open(path).unwrap())).unwrap().operations;
         let value = after("  | failing during the put of ");
         let put = operations.iter().find(|operation| operation.value.as_deref() == Some(value)).unwrap();
-        assert!(matches!(put.outcome, OperationOutcome::Unknown { .. }), "{failure}: {put:?}");
+        assert_matches!(put.outcome, OperationOutcome::Unknown { .. }, "{failure}: {put:?}");
         assert!(operations.iter().any(|operation| operation.is_answered()), "{failure}");
     };
     let failures = [

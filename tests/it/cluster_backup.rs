@@ -1,5 +1,6 @@
 //! Tests of the commands that back up and restore a cluster, and that copy and delete buckets.
 
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -53,7 +54,7 @@ async fn backup_streams_into_another_cluster_and_names_missing_partitions() {
     std::fs::write(target.path("shop.token"), token).unwrap();
     let shop = Client::connect_as(&target.address("x").to_string(), token_identity(&target, "shop")).unwrap();
     assert_eq!(shop.get("cart").await.unwrap().siblings[0].value, "tea");
-    assert!(matches!(shop.put("cart", "milk").await, Err(error) if error.code() == ErrorCode::Forbidden));
+    assert_matches!(shop.put("cart", "milk").await, Err(error) if error.code() == ErrorCode::Forbidden);
     target.run("x", &["cluster", "restore", path]).await.assert_failed(2, &["is not empty", "--into"]);
     let invalid =
         target.run("x", &["cluster", "restore", path, "--bucket", "default", "--into", "a b"]).await;

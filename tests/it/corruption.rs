@@ -1,5 +1,6 @@
 //! Tests with corrupt files and real processes: the nodes recover automatically, and report the corruption.
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -90,7 +91,7 @@ async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_
     cluster.restart(&["b", "c"]).await;
     let second =
         run_in_register_bucket(&cluster, "c", "register cas x second --if-value old --timeout 2s").await;
-    assert!(matches!(second.code, Some(2 | 3)), "only the stopped node knows the value: {second:?}");
+    assert_matches!(second.code, Some(2 | 3), "only the stopped node knows the value: {second:?}");
     cluster.restart(&["a"]).await;
     wait_for_value(&cluster, "c", "fresh").await;
 }

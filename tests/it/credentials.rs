@@ -1,5 +1,6 @@
 //! Tests of the life of a credential: its creation, its revocation, and both across restarts.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use chinwag_client::{Client, ClientIdentity, ErrorCode, KeySelector};
@@ -142,7 +143,7 @@ async fn roles_and_credentials_are_managed_over_http() {
         assert!(error.to_string().contains("permission denied"), "{error}");
     }
     send("PUT", "roles/jobs", json!({ "grants": ["monitor"] }), 200).await;
-    assert!(matches!(client.read("jobs/nightly").await, Err(error) if error.code() == ErrorCode::Forbidden));
+    assert_matches!(client.read("jobs/nightly").await, Err(error) if error.code() == ErrorCode::Forbidden);
 
     send("DELETE", "roles/jobs", Value::Null, 409).await;
     send("DELETE", "credentials/cron", Value::Null, 200).await;

@@ -1,6 +1,7 @@
 //! Tests of the client's locks, and that `chinwag register lock` never releases a lock while a process of its command
 //! is running.
 
+use std::assert_matches;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -60,7 +61,7 @@ async fn a_client_lock_excludes_the_command_until_it_is_released() {
     let client = lock_client(&cluster).await;
     let first = client.lock("job").lease(Duration::from_secs(600)).holder("the test").await.unwrap();
     let first_token = first.fencing_token();
-    assert!(matches!(client.lock("job").wait(Duration::ZERO).await, Err(LockError::TimedOut)));
+    assert_matches!(client.lock("job").wait(Duration::ZERO).await, Err(LockError::TimedOut));
     let contender = cluster.run("a", &["register", "lock", "job", "--wait", "0s", "--", "true"]).await;
     contender.assert_failed(5, &["held by the test"]);
 

@@ -157,6 +157,8 @@ impl PacketLog {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::{FaultTable, Latency, NodeSelector};
 
@@ -194,7 +196,7 @@ mod tests {
         let reported: Vec<_> =
             changes.iter().map(|change| (change.at - start, &*change.from, &*change.to)).collect();
         assert_eq!(reported, [(ms(0), "a", "b"), (ms(60), "a", "b")]);
-        assert!(matches!(&changes[0].condition, LinkFaultCondition::Open(faults) if !faults.is_clean()));
+        assert_matches!(&changes[0].condition, LinkFaultCondition::Open(faults) if !faults.is_clean());
         assert_eq!(changes[1].condition, LinkFaultCondition::Blocked);
         table.unplug("b");
         let down = LinkFaultCondition::Unplugged("b".to_owned());

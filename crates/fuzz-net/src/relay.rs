@@ -315,6 +315,8 @@ async fn deliver(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::faults::{Latency, LinkFaults};
     use crate::selector::NodeSelector;
@@ -471,6 +473,6 @@ mod tests {
         let (relay, mut downstream, _upstream) = connect(&FaultTable::new(1)).await;
         drop(relay);
         let ended = timeout(TEST_TIMEOUT, downstream.read(&mut [0])).await.unwrap();
-        assert!(matches!(ended, Ok(0) | Err(_)));
+        assert_matches!(ended, Ok(0) | Err(_));
     }
 }

@@ -93,6 +93,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -132,6 +134,6 @@ mod tests {
     fn version_mismatch_and_malformed_input_give_distinct_errors() {
         assert_eq!(decode::<Request>(&[]), Err(DecodeError::Empty));
         assert_eq!(decode::<Request>(&[7, 0]), Err(DecodeError::Version(7)));
-        assert!(matches!(decode::<Request>(&[PROTOCOL_VERSION, 0xff]), Err(DecodeError::Malformed(_))));
+        assert_matches!(decode::<Request>(&[PROTOCOL_VERSION, 0xff]), Err(DecodeError::Malformed(_)));
     }
 }

@@ -191,6 +191,7 @@ impl StringDraft {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use super::*;
@@ -224,7 +225,7 @@ mod tests {
         let mut draft = StringDraft::new(Some(value), None, 0).with_value_limit(REPLY_BYTES_MAX);
         draft.apply(&TypedOp::Read).unwrap();
         for operation in [TypedOp::Append("x".into()), TypedOp::GetDelete, TypedOp::Read] {
-            assert!(matches!(draft.apply(&operation), Err(TypedError::TooLarge { .. })), "{operation:?}");
+            assert_matches!(draft.apply(&operation), Err(TypedError::TooLarge { .. }), "{operation:?}");
         }
         assert_eq!(draft.into_write(), None);
     }

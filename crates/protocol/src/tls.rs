@@ -364,6 +364,7 @@ pub(crate) fn ed25519(seed: [u8; 32]) -> Result<KeyPair, TlsError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::{Ipv4Addr, SocketAddr};
 
     use quinn::crypto::rustls::QuicServerConfig;
@@ -412,7 +413,7 @@ mod tests {
     #[test]
     fn zero_key_seed_is_rejected() {
         let minted = TlsIdentity::mint(&ClusterSecret::from_bytes([1; 32]), EndpointKind::Client, [0; 32]);
-        assert!(matches!(minted, Err(TlsError::ZeroSeed)));
+        assert_matches!(minted, Err(TlsError::ZeroSeed));
     }
 
     #[test]
@@ -436,7 +437,7 @@ mod tests {
         for name in [EndpointKind::Member, EndpointKind::Client].map(EndpointKind::server_name) {
             assert_eq!(party(&[name]), None);
             for names in [[name, remote::TOKEN_NAME], [name, "*.chinwag.internal"]] {
-                assert!(matches!(party(&names), Some(RemoteParty::Client(Identity::TokenKey(..)))));
+                assert_matches!(party(&names), Some(RemoteParty::Client(Identity::TokenKey(..))));
             }
         }
     }
@@ -463,7 +464,7 @@ mod tests {
         let simulated = identity(1, EndpointKind::Member).with_tls(crate::pinned::tls([1; 32], NOW));
         for (client, server) in [(&real, &simulated), (&simulated, &real)] {
             let error = handshake_error(client, server.quic_server().unwrap()).await;
-            assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");
+            assert_matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol), "{error}");
         }
     }
 
@@ -506,7 +507,7 @@ mod tests {
             (dated_identity(EndpointKind::Member, NOW - 401 * DAY), HandshakeMismatch::Clock),
         ] {
             let error = handshake_error(&client(NOW), member.quic_server().unwrap()).await;
-            assert!(matches!(error, DialError::Rejected(_, actual) if actual == mismatch), "{error}");
+            assert_matches!(error, DialError::Rejected(_, actual) if actual == mismatch, "{error}");
         }
     }
 
@@ -543,7 +544,7 @@ mod tests {
         for protocols in [&["h3"][..], &["chinwag/12"], &["chinwag/13.2", "chinwag/13"], &["chinwag/17.1"]] {
             for kind in [EndpointKind::Member, EndpointKind::Client] {
                 let error = handshake_error(&identity(1, kind), server_with_protocols(protocols)).await;
-                assert!(matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol)), "{error}");
+                assert_matches!(error, DialError::Rejected(_, HandshakeMismatch::Protocol), "{error}");
             }
         }
     }

@@ -308,6 +308,8 @@ impl ClusterConfiguration {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::{Bucket, BucketKind, ChangeError, ConfigurationChange};
     use chinwag_membership::{
@@ -361,10 +363,10 @@ mod tests {
         assert!(configuration.next(&removal, &reports).is_ok());
         let misjudged =
             SafetyRule::AssessRiskInReportedEpoch.with_disabled(|| configuration.next(&removal, &reports));
-        assert!(matches!(misjudged, Err(ChangeError::DataLoss(_))));
+        assert_matches!(misjudged, Err(ChangeError::DataLoss(_)));
 
         reports.get_mut(&name('c').id()).unwrap().acceptor_statuses = Some(AcceptorStatuses::default());
-        assert!(matches!(configuration.next(&removal, &reports), Err(ChangeError::DataLoss(_))));
+        assert_matches!(configuration.next(&removal, &reports), Err(ChangeError::DataLoss(_)));
     }
 
     /// Returns the nodes whose copies node a merges. `copies` has one character for each of a, b and c: `i`

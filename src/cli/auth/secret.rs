@@ -222,6 +222,8 @@ fn others_can_read(_: &File) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -233,7 +235,7 @@ mod tests {
         assert!(!others_can_read(&File::open(&path).unwrap()));
         assert_eq!(read(&path).unwrap(), ClusterSecret::from_bytes([7; 32]));
 
-        assert!(matches!(write_new(&path, "other\n"), Err(SecretWriteError::Exists(_))));
+        assert_matches!(write_new(&path, "other\n"), Err(SecretWriteError::Exists(_)));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), line);
     }
 
@@ -245,7 +247,7 @@ mod tests {
         assert!(missing.hint().is_some_and(|hint| hint.contains("secret new")), "{missing}");
         for other in [&b"hello"[..], b"\xff\xfe\0"] {
             std::fs::write(&path, other).unwrap();
-            assert!(matches!(read(&path), Err(SecretFileError::Content { .. })));
+            assert_matches!(read(&path), Err(SecretFileError::Content { .. }));
         }
     }
 

@@ -306,6 +306,8 @@ fn render(put_result: &PutResult) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::json;
 
     use super::*;
@@ -330,6 +332,6 @@ mod tests {
     fn oversized_input_is_rejected() {
         let largest = vec![b'x'; MESSAGE_BYTES_MAX];
         assert_eq!(read_value(largest.as_slice()).unwrap().len(), MESSAGE_BYTES_MAX);
-        assert!(matches!(read_value(largest.chain(&b"y"[..])), Err(WriteCommandError::InputTooLong(_))));
+        assert_matches!(read_value(largest.chain(&b"y"[..])), Err(WriteCommandError::InputTooLong(_)));
     }
 }

@@ -213,6 +213,8 @@ impl From<ErrorResponse> for RequestError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::Client;
 
@@ -245,7 +247,7 @@ mod tests {
     fn a_url_is_rejected_even_among_valid_addresses() {
         for nodes in ["http://127.0.0.1:8001", "127.0.0.1:7001, https://db:8001/"] {
             let error = Client::connect(nodes, "unused").unwrap_err();
-            assert!(matches!(&error, SetupError::Url(url) if url.starts_with("http")), "{error}");
+            assert_matches!(&error, SetupError::Url(url) if url.starts_with("http"), "{error}");
         }
     }
 }

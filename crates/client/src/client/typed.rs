@@ -187,6 +187,7 @@ impl From<TypedError> for RequestError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::Ipv4Addr;
     use std::sync::Arc;
     use std::sync::atomic::AtomicUsize;
@@ -229,7 +230,7 @@ mod tests {
             Client::with_quic(quinn::Endpoint::client(any_port).unwrap(), config, &addresses).unwrap();
 
         let outcome = client.increment("key", 1).await;
-        assert!(matches!(outcome, Err(RequestError::ConnectionLost(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(RequestError::ConnectionLost(_)));
         assert_eq!(requests.swap(0, Relaxed), 1);
         client.get("key").await.unwrap_err();
         // A get fails over to the other node, and is then sent again after each pause.

@@ -282,6 +282,8 @@ impl RecentChange {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::register::RegisterList;
 
@@ -360,9 +362,9 @@ mod tests {
         for key in 1..=RECENT_CHANGES_MIN as u64 + 1 {
             apply(&mut state, &keyed(key, 2 * key * RETENTION_US, Expectation::Version(9)));
         }
-        assert!(matches!(
+        assert_matches!(
             apply(&mut state, &keyed(1, RETENTION_US, Expectation::Absent)),
             RegisterOutcome::Forgotten(_)
-        ));
+        );
     }
 }

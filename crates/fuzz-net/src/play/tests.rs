@@ -1,5 +1,6 @@
 //! Tests of the scenario player under tokio's paused clock, with a supervisor that records its calls.
 
+use std::assert_matches;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -221,7 +222,7 @@ async fn a_nemesis_must_be_drawn_first() {
     let nemesis = "name = 'x'\nduration = '20s'\n[nemesis]\nlinks = { per_minute = 1, mean = '1s' }";
     let mut supervisor = RecordingSupervisor(Instant::now(), Vec::new());
     let played = play(&Scenario::parse(nemesis).unwrap(), &table, &mut supervisor, |_| {}).await;
-    assert!(matches!(played, Err(PlayError::NotDrawn)));
+    assert_matches!(played, Err(PlayError::NotDrawn));
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Tests of the faulty socket over a mock that records its sends. The integration tests cover real sockets.
 
+use std::assert_matches;
+
 use super::*;
 use crate::faults::{Bandwidth, Latency, LinkFaults};
 use crate::link::LinkStats;
@@ -379,7 +381,7 @@ fn dropping_a_socket_unregisters_its_address() {
     let fixture = SocketFixture::new();
     let (b, _) = fixture.table.attach("b");
     let send_to_a = || fixture.table.evaluate(b, address(1), [100]);
-    assert!(matches!(send_to_a(), BurstDecision::Evaluated { .. }));
+    assert_matches!(send_to_a(), BurstDecision::Evaluated { .. });
     drop(fixture.socket);
     assert_eq!(send_to_a(), BurstDecision::PassThrough);
 }

@@ -1,6 +1,8 @@
 //! Tests of the fault table: which packets are evaluated, and when a node's `faulty` flag is set. Tests that
 //! depend on time use tokio's paused clock.
 
+use std::assert_matches;
+
 use super::*;
 use crate::faults::Latency;
 use std::time::Duration;
@@ -67,7 +69,7 @@ fn faults_apply_to_all_addresses_and_last_registration_wins() {
     assert_eq!(fixture.verdict("127.0.0.1:3"), PacketVerdict::Dropped);
     assert_eq!(fixture.verdict("[::ffff:127.0.0.1]:3"), PacketVerdict::Dropped);
     fixture.table.register("127.0.0.1:3".parse().unwrap(), "c");
-    assert!(matches!(fixture.verdict("127.0.0.1:3"), PacketVerdict::Deliver { .. }));
+    assert_matches!(fixture.verdict("127.0.0.1:3"), PacketVerdict::Deliver { .. });
 }
 
 #[test]

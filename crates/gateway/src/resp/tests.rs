@@ -1,5 +1,6 @@
 //! Tests of ordering, deadlines, shutdown and limits, over in-memory connections and with a paused clock.
 
+use std::assert_matches;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -236,7 +237,7 @@ async fn outage_gets_replies_by_the_deadline_and_no_write_is_repeated() {
     let elapsed =
         connection.expect("SELECT 1; INCR a; INCR a; GET never;", "+OK -UNKNOWN -TRYAGAIN -TRYAGAIN").await;
     assert_eq!(elapsed, COMMAND_TIMEOUT);
-    assert!(matches!(connection.node.requests.lock()[..], [Request::Put(_), Request::Get { .. }]));
+    assert_matches!(connection.node.requests.lock()[..], [Request::Put(_), Request::Get { .. }]);
     connection.expect("SELECT 0; MSET down 1; MSET down 1 a 1;", "+OK -TRYAGAIN -UNKNOWN").await;
 }
 

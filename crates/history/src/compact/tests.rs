@@ -1,5 +1,7 @@
 //! Tests that a compact history preserves operations, and rejects the same files as the full history reader.
 
+use std::assert_matches;
+
 use super::CompactHistory;
 use crate::history::{
     ConsistencyLevel, History, HistoryReadError, Operation, OperationKind, OperationOutcome, RecordedContext,
@@ -54,13 +56,13 @@ fn invalid_files_are_rejected() {
     let operations = history().operations;
     assert_eq!(read(&operations).unwrap().len(), 3);
     let twice = [1, 0, 2, 1, 2].map(|at: usize| operations[at].clone());
-    assert!(matches!(read(&twice), Err(HistoryReadError::IdRepeated { line: 5, id: 2, first: 2 })));
+    assert_matches!(read(&twice), Err(HistoryReadError::IdRepeated { line: 5, id: 2, first: 2 }));
     let backwards = [2, 1, 0].map(|at: usize| operations[at].clone());
     assert_eq!(read(&backwards).unwrap().len(), 3);
     let collision = [operations[0].clone(), Operation { id: 5, ..operations[0].clone() }];
-    assert!(matches!(read(&collision), Err(HistoryReadError::ValueRepeated { line: 3, id: 5, first: 2 })));
+    assert_matches!(read(&collision), Err(HistoryReadError::ValueRepeated { line: 3, id: 5, first: 2 }));
     let early = [Operation { done: Some(1), ..operations[0].clone() }];
-    assert!(matches!(read(&early), Err(HistoryReadError::Impossible { line: 2, id: 1, .. })));
+    assert_matches!(read(&early), Err(HistoryReadError::Impossible { line: 2, id: 1, .. }));
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! One hand-written history per cause. In each, `a` coordinates put 1, and `c` answers get 2 without that
 //! write.
 
+use std::assert_matches;
+
 use super::{
     CauseKind, DeliveryMechanism, NotStaleError, StaleReadExplanation, WritePropagation, explain,
     format_stale_reads, stalest_read, worst_by_cause, worst_stale_reads,
@@ -344,7 +346,7 @@ fn read_of_a_later_value_does_not_show_that_its_replica_had_an_old_delete() {
         ..get(3, 5000, "c", only_at("c", 5000))
     };
     let history = History { operations: vec![delete, later_put, read], ..History::default() };
-    assert!(matches!(explain(&history, 3), Err(NotStaleError::Fresh(..))));
+    assert_matches!(explain(&history, 3), Err(NotStaleError::Fresh(..)));
 
     let order = WriteOrder::new(history.operations.iter().collect(), VisibilityEvidence::ReturnedOrCovered);
     let deliveries = WritePropagation::new(&history, &order, "k").deliveries_of(0);

@@ -1,5 +1,7 @@
 //! Tests of the history file: round trips, the exact text of the format, and errors with line numbers.
 
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
@@ -239,7 +241,7 @@ fn line(operation: Operation) -> String {
 fn malformed_line_error_names_line() {
     let cut = line(put())[..60].to_owned();
     let error = read_error(&[line(get()), String::new(), cut]);
-    assert!(matches!(error, HistoryReadError::Malformed { line: 4, .. }), "{error}");
+    assert_matches!(error, HistoryReadError::Malformed { line: 4, .. }, "{error}");
     assert!(error.to_string().starts_with("line 4: EOF while parsing"), "{error}");
 
     let misspelt = line(get()).replace("returned", "retuned");
@@ -257,12 +259,9 @@ fn inconsistent_operations_are_rejected() {
         line(operation)
     };
     let repeated = read_error(&[line(put()), other(|op| op.value = Some("s3-2".to_owned()))]);
-    assert!(matches!(repeated, HistoryReadError::IdRepeated { line: 3, id: 7, first: 2 }), "{repeated}");
+    assert_matches!(repeated, HistoryReadError::IdRepeated { line: 3, id: 7, first: 2 }, "{repeated}");
     let collision = read_error(&[line(put()), other(|op| op.id = 70)]);
-    assert!(
-        matches!(collision, HistoryReadError::ValueRepeated { line: 3, id: 70, first: 2 }),
-        "{collision}"
-    );
+    assert_matches!(collision, HistoryReadError::ValueRepeated { line: 3, id: 70, first: 2 }, "{collision}");
     for impossible in [
         other(|op| op.done = Some(op.sent - 1)),
         other(|op| op.done = None),
@@ -279,29 +278,29 @@ fn inconsistent_operations_are_rejected() {
         other(|op| op.spans[0].response_received = op.spans[0].served.map(|served| served - 1)),
     ] {
         let error = read_error(&[impossible]);
-        assert!(matches!(error, HistoryReadError::Impossible { line: 2, .. }), "{error}");
+        assert_matches!(error, HistoryReadError::Impossible { line: 2, .. }, "{error}");
     }
 }
 
 #[test]
 fn missing_header_and_unsupported_version_are_rejected() {
     let first = |line: &str| History::read(line.as_bytes()).unwrap_err();
-    assert!(matches!(first(""), HistoryReadError::HeaderMissing));
-    assert!(matches!(first(&line(put())), HistoryReadError::HeaderMissing));
-    assert!(matches!(first("PK\u{3}\u{4}"), HistoryReadError::Malformed { line: 1, .. }));
+    assert_matches!(first(""), HistoryReadError::HeaderMissing);
+    assert_matches!(first(&line(put())), HistoryReadError::HeaderMissing);
+    assert_matches!(first("PK\u{3}\u{4}"), HistoryReadError::Malformed { line: 1, .. });
     let later = r#"{"chinwag_history":{"version":4,"run":{"other":true}}}"#;
-    assert!(matches!(first(later), HistoryReadError::Version { found: 4 }));
+    assert_matches!(first(later), HistoryReadError::Version { found: 4 });
     let earlier = r#"{"chinwag_history":{"version":2,"run":{}}}"#;
     assert!(first(earlier).to_string().ends_with("history version 2; this chinwag reads only version 3"));
     let again = serialize(&History::default());
-    assert!(matches!(read_error(&[again]), HistoryReadError::HeaderRepeated { line: 2 }));
+    assert_matches!(read_error(&[again]), HistoryReadError::HeaderRepeated { line: 2 });
 }
 
 #[test]
 fn the_reader_ends_after_an_error() {
     let file = serialize(&History::default()) + "nonsense\n" + &line(get());
     let mut reader = HistoryReader::new(file.as_bytes()).unwrap();
-    assert!(matches!(reader.next(), Some(Err(HistoryReadError::Malformed { line: 2, .. }))));
+    assert_matches!(reader.next(), Some(Err(HistoryReadError::Malformed { line: 2, .. })));
     assert!(reader.next().is_none());
 }
 

@@ -1,5 +1,6 @@
 //! Each built-in challenge accepts an honest solution, and rejects attempts to cheat.
 
+use std::assert_matches;
 use std::path::Path;
 
 use chinwag_lab::{BuiltInChallenge, CHALLENGES, Challenge, ChallengeError, ScriptCheck, ScriptProblem};
@@ -46,7 +47,7 @@ fn writing_the_expected_value_solves_nothing() {
         );
         for solution in [String::new(), ["2", "3", "1"].map(put).concat(), repeated] {
             let problems = ScriptCheck::grade(&without_limit, &solution).problems;
-            assert!(matches!(problems[..], [ScriptProblem::NotSolved(_)]), "{}: {problems:?}", built_in.name);
+            assert_matches!(problems[..], [ScriptProblem::NotSolved(_)], "{}: {problems:?}", built_in.name);
         }
     }
 }

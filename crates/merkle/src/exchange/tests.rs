@@ -1,5 +1,6 @@
 //! Unit tests of the exchange: the bit encoding, hash lists, limits, and hostile messages.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -139,11 +140,9 @@ fn cursor_without_progress_is_malformed() {
     };
     assert_eq!(end_at(7), Err(ExchangeError::Malformed(1)));
     let done = end_at(8).unwrap();
-    assert!(
-        matches!(
-            done[..],
-            [MerkleAction::Done(MerkleDiffResult { roots_equal: false, resume: Some(8), .. })]
-        ),
+    assert_matches!(
+        done[..],
+        [MerkleAction::Done(MerkleDiffResult { roots_equal: false, resume: Some(8), .. })],
         "{done:?}"
     );
 }

@@ -1,5 +1,6 @@
 //! Model-based tests of the Merkle tree: a store that crashes, and versions that arrive in any order.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
@@ -85,7 +86,7 @@ impl CrashingReplica {
         self.submit(ModelBatch { record: Some((at, new)), mark, ..ModelBatch::default() });
         if let Some(overfull) = self.tree.apply(at.0, old, new, 0) {
             let refined = self.tree.refine(overfull, &scan(&self.visible.records, overfull));
-            assert!(matches!(refined, Ok(RefineOutcome::Exact | RefineOutcome::Restored)), "{refined:?}");
+            assert_matches!(refined, Ok(RefineOutcome::Exact | RefineOutcome::Restored));
         }
     }
 

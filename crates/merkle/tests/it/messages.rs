@@ -1,6 +1,8 @@
 //! Tests of invalid messages: they cause an error, never a panic or a false report that the replicas are
 //! equal.
 
+use std::assert_matches;
+
 use chinwag_merkle::{
     Cutoff, ExchangeError, LeafIndex, MESSAGE_BYTES_MAX, MerkleAction, MerkleDecodeError, MerkleEvent,
     MerkleExchange, MerkleMessage, PrefixInterval, ReplicaGroup, RootHashes, TreeEntry, TreeKey,
@@ -140,7 +142,7 @@ fn invalid_scan_ends_the_exchange() {
     };
     assert_eq!(scan(|interval, entries| (interval, entries)), Ok(vec![]), "63 more are awaited");
     let unordered = scan(|interval, entries| (interval, entries.into_iter().rev().collect()));
-    assert!(matches!(unordered, Err(ExchangeError::Scan(..))), "{unordered:?}");
+    assert_matches!(unordered, Err(ExchangeError::Scan(..)));
     let elsewhere = scan(|_, entries| (PrefixInterval::WHOLE, entries));
     assert_eq!(elsewhere, Err(ExchangeError::UnexpectedScan(PrefixInterval::WHOLE)));
 }

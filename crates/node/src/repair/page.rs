@@ -110,6 +110,8 @@ pub fn decode_state_page(packed: &[u8]) -> Option<Vec<(StoreKey, Arc<KeyState>)>
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use chinwag_storage::{Actor, Content, Dot};
 
     use super::*;
@@ -129,7 +131,7 @@ mod tests {
         assert_eq!(decode_state_page(&packed), Some(states));
         assert!((0..packed.len()).all(|length| unpack(&packed[..length]).unwrap_err().is_protocol_error()));
         let too_long = u32::try_from(PAGE_BYTES_LIMIT + 1).unwrap().to_le_bytes();
-        assert!(matches!(unpack(&[&too_long, &packed[4..]].concat()), Err(ExchangeError::MalformedPage)));
+        assert_matches!(unpack(&[&too_long, &packed[4..]].concat()), Err(ExchangeError::MalformedPage));
     }
 
     #[test]

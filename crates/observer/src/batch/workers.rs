@@ -146,6 +146,8 @@ impl BatchRunner {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn job<T>(seed: u64, work: impl FnOnce() -> T + Send + 'static) -> Job<T> {
@@ -174,7 +176,7 @@ mod tests {
         let mut seeds = 1..10;
         let jobs = seeds.by_ref().map(|seed| job(seed, move || assert_ne!(seed, 2)));
         let outcomes: Vec<_> = runner(1).run_in_order(jobs).collect();
-        assert!(matches!(outcomes[..], [Ok(()), Err(BatchError::Panicked { seed: 2, .. })]), "{outcomes:?}");
+        assert_matches!(outcomes[..], [Ok(()), Err(BatchError::Panicked { seed: 2, .. })], "{outcomes:?}");
         assert_eq!(seeds.next(), Some(3), "no further job was started");
     }
 
@@ -186,6 +188,6 @@ mod tests {
             interrupt.store(true, Ordering::Relaxed);
             receiver.recv()
         }));
-        assert!(matches!(outcome, Err(BatchError::Interrupted { has_cache: false })), "{outcome:?}");
+        assert_matches!(outcome, Err(BatchError::Interrupted { has_cache: false }));
     }
 }

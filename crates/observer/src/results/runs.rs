@@ -195,6 +195,8 @@ fn parse_run_name(name: &str) -> Option<(String, u32)> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -205,7 +207,7 @@ mod tests {
             files.iter().for_each(|file| fs::write(runs.path().join(run).join(file), "").unwrap());
         };
         let found = |given: &Path| locate(given, RunFile::History).map(|located| located.path);
-        assert!(matches!(found(runs.path()), Err(LocateRunError::Missing(_))));
+        assert_matches!(found(runs.path()), Err(LocateRunError::Missing(_)));
 
         let complete = ["history.jsonl", "summary.json"];
         make("2026-12-18T16-40-00Z", &complete);
@@ -229,7 +231,7 @@ mod tests {
         for path in [renamed.join("history.jsonl"), PathBuf::from("-"), PathBuf::from("absent")] {
             assert_eq!(found(&path).unwrap(), path);
         }
-        assert!(matches!(found(&runs.path().join("staleness")), Err(LocateRunError::Missing(_))));
+        assert_matches!(found(&runs.path().join("staleness")), Err(LocateRunError::Missing(_)));
     }
 
     #[test]

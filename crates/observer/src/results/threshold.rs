@@ -255,6 +255,8 @@ impl fmt::Display for MetThreshold<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::json;
 
     use super::{Threshold, ThresholdError, ThresholdPathError};
@@ -320,7 +322,7 @@ mod tests {
         };
         assert!(known.unwrap().contains("converged_after_ms, levels"));
         assert_eq!(evaluate("program > 1"), Err(ThresholdPathError::Number("program".to_owned())));
-        assert!(matches!(evaluate("stale.rate.x > 1"), Err(ThresholdPathError::Field { known: None, .. })));
+        assert_matches!(evaluate("stale.rate.x > 1"), Err(ThresholdPathError::Field { known: None, .. }));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests of experiment files: settings, overrides, errors, sweep grids and the schema.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::*;
@@ -132,7 +133,7 @@ fn overrides_take_precedence_over_the_file_and_the_file_over_defaults() {
 #[test]
 fn default_cluster_hashes_its_keys_and_the_preset_is_chosen_by_name() {
     let default = resolve("workload.records = 300", &[]).unwrap();
-    assert!(matches!(default.shape(), ClusterShape::Custom { nodes: 4, name_prefix: "node", .. }));
+    assert_matches!(default.shape(), ClusterShape::Custom { nodes: 4, name_prefix: "node", .. });
 
     let preset = resolve("topology.nodes = 9", &[flag("preset", "four-node")]).unwrap();
     let lists = preset.shape().by_preference_list(&preset.experiment(1).unwrap().keys, &[]);

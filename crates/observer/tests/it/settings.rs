@@ -1,5 +1,6 @@
 //! Checks that no setting of an experiment is ignored: each one changes a run, and is refused where it cannot.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override, SpecError, SpecProblem, json_schema};
@@ -151,7 +152,7 @@ fn flag_without_an_effect_is_refused_even_with_its_default_value() {
         ("sweep.n = [1, 2]", "n = 2"),
     ] {
         let problem = resolve(ignored).unwrap_err().problem;
-        assert!(matches!(problem, SpecProblem::Requires(_)), "{ignored}: {problem}");
+        assert_matches!(problem, SpecProblem::Requires(_), "{ignored}: {problem}");
         resolve(effective).unwrap();
     }
 }
@@ -210,7 +211,7 @@ fn sweep_refuses_a_setting_that_no_configuration_uses_and_a_hidden_change_of_str
         "sweep.links.reorder_by = ['1ms', '9ms']",
         "replication.hinted_handoff = 'off'\nsweep.strict = [false, true]",
     ] {
-        assert!(matches!(problem(text), Some(SpecProblem::Requires(_))), "{text}");
+        assert_matches!(problem(text), Some(SpecProblem::Requires(_)), "{text}");
     }
 }
 
@@ -224,7 +225,7 @@ fn model_refuses_what_it_does_not_cover_and_drops_its_own_unused_settings() {
             "duration = '1m'; nemesis.pause = { per_minute = 0.001, mean = '1s' }",
         ] {
             let problem = resolve(&format!("like = '{store}'; {faults}")).unwrap_err().problem;
-            assert!(matches!(problem, SpecProblem::NotModelled { .. }), "{problem}");
+            assert_matches!(problem, SpecProblem::NotModelled { .. }, "{problem}");
         }
     }
     let spec = resolve("like = 'cassandra'; hinted_handoff = 'off'").unwrap();

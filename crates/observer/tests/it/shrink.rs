@@ -1,6 +1,7 @@
 //! Tests of shrinking: properties of the search on pure predicates, and one small simulated cluster that
 //! fails.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use chinwag_fuzz_net::{Scenario, ScenarioAction};
@@ -160,7 +161,7 @@ fn shrunk_scenario_still_fails_after_toml_round_trip() {
     let faults = shrunk.scenario.fault_steps();
     let actions: Vec<&ScenarioAction> =
         faults.iter().map(|&index| shrunk.scenario.steps()[index].action()).collect();
-    assert!(matches!(actions[..], [ScenarioAction::Crash { .. }]), "{actions:?}");
+    assert_matches!(actions[..], [ScenarioAction::Crash { .. }], "{actions:?}");
     assert_eq!(progress.len(), shrunk.runs);
     assert_eq!(progress.first(), Some(&(0, 4)));
 

@@ -1,5 +1,6 @@
 //! Tests of grants, of merging policies, and of authentication.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -106,7 +107,7 @@ fn nothing_makes_a_revoked_credential_valid_again() {
     }
     assert!(accepts(&merged(&revoked, &replaced), token(2).into_identity()));
     assert!(revoked.with_change(create(Some(1)), 0).is_err());
-    assert!(matches!(policy_after([create(None), revoke(), create(None)]), Err(PolicyError::NameRetired(_))));
+    assert_matches!(policy_after([create(None), revoke(), create(None)]), Err(PolicyError::NameRetired(_)));
 }
 
 /// Returns `policy` with the role `shop` set to `grants` at `now_ms`.

@@ -179,6 +179,8 @@ pub fn reject_connection(connection: &quinn::Connection, error: &ErrorResponse) 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -189,7 +191,7 @@ mod tests {
         };
         let sent = ErrorResponse::new(ErrorCode::Unauthenticated, "the cause").with_hint("the remedy");
         let reason = codec::encode(&sent);
-        assert!(matches!(dial_error(reason.slice(..5)), DialError::Denied(error) if error.code == sent.code));
+        assert_matches!(dial_error(reason.slice(..5)), DialError::Denied(error) if error.code == sent.code);
         assert_eq!(dial_error(reason), DialError::Denied(Box::new(sent)));
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the cluster version. A node of an earlier release is simulated by a node that announces its protocol level.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -150,9 +151,9 @@ async fn lists_work_at_version_0_4_and_no_longer_compete_once_the_version_is_rai
         let client = cluster.clients[node].bucket("r");
         assert_eq!(client.increment("mixed", 1).await.unwrap(), count);
         let keyed = client.apply_to_register("mixed", increment()).idempotency_key(7, None).await;
-        assert!(
-            matches!(&keyed, Err(RegisterError::NotApplied(error)) if error.code() == ErrorCode::WrongKind),
-            "{keyed:?}"
+        assert_matches!(
+            &keyed,
+            Err(RegisterError::NotApplied(error)) if error.code() == ErrorCode::WrongKind
         );
     }
 

@@ -231,6 +231,8 @@ fn read_or_write_marker(file: &mut File) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::engine::ColumnFamily;
 
@@ -239,8 +241,8 @@ mod tests {
         let convert = |error| EngineOpenError::from_read_error(Path::new("a"), &error);
         let family = ColumnFamily::Meta;
         let failed = convert(ReadError::Io { family, reason: "Too many open files".to_owned() });
-        assert!(matches!(failed, EngineOpenError::Unusable { .. }), "{failed}");
+        assert_matches!(failed, EngineOpenError::Unusable { .. }, "{failed}");
         let damaged = convert(ReadError::Corrupt { family, reason: "checksum mismatch".to_owned() });
-        assert!(matches!(damaged, EngineOpenError::Corrupt { .. }), "{damaged}");
+        assert_matches!(damaged, EngineOpenError::Corrupt { .. }, "{damaged}");
     }
 }

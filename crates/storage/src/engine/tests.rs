@@ -1,5 +1,6 @@
 //! Tests of the `Engine` contract on every engine, and of failures that are specific to a data directory.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -206,7 +207,7 @@ fn a_directory_serves_one_engine_at_a_time() {
     let directory = TempDir::new().unwrap();
     let first = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
     let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-    assert!(matches!(&error, EngineOpenError::InUse { path } if path == directory.path()), "{error}");
+    assert_matches!(&error, EngineOpenError::InUse { path } if path == directory.path(), "{error}");
     assert!(error.to_string().contains(&directory.path().display().to_string()), "{error}");
     drop(first);
     DiskEngine::open(directory.path(), DiskOptions::default()).unwrap();
@@ -219,7 +220,7 @@ fn missing_marker_error_explains_the_remedy() {
     open().unwrap();
     let marker = directory.path().join("chinwag-store");
     std::fs::write(&marker, "xx").unwrap();
-    assert!(matches!(open(), Err(EngineOpenError::MissingMarker { .. })));
+    assert_matches!(open(), Err(EngineOpenError::MissingMarker { .. }));
     std::fs::remove_file(&marker).unwrap();
     let hint = open().unwrap_err().hint().unwrap();
     std::fs::write(&marker, hint.split('"').nth(1).unwrap()).unwrap();
@@ -231,7 +232,7 @@ fn foreign_directory_is_rejected_unchanged() {
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("thesis.tex"), "years of work").unwrap();
     let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-    assert!(matches!(error, EngineOpenError::NotAStore { .. }), "{error}");
+    assert_matches!(error, EngineOpenError::NotAStore { .. }, "{error}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "nothing was added");
 
     for layout in ["3", "8", "10"] {
@@ -240,14 +241,14 @@ fn foreign_directory_is_rejected_unchanged() {
         let marker = format!("chinwag store, layout {layout}\n");
         std::fs::write(&path, &marker).unwrap();
         let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-        assert!(matches!(&error, EngineOpenError::Layout { found, .. } if found == layout), "{error}");
+        assert_matches!(&error, EngineOpenError::Layout { found, .. } if found == layout, "{error}");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), marker);
     }
 
     let directory = TempDir::new().unwrap();
     std::fs::write(directory.path().join("chinwag-store"), vec![0xff; 999]).unwrap();
     let error = DiskEngine::open(directory.path(), DiskOptions::default()).unwrap_err();
-    assert!(matches!(error, EngineOpenError::NotAStore { .. }), "{error}");
+    assert_matches!(error, EngineOpenError::NotAStore { .. }, "{error}");
 }
 
 #[test]
@@ -257,7 +258,7 @@ fn path_through_a_regular_file_is_an_error() {
     std::fs::write(&file, "").unwrap();
     for path in [file.clone(), file.join("below")] {
         let error = DiskEngine::open(&path, DiskOptions::default()).unwrap_err();
-        assert!(matches!(error, EngineOpenError::Unusable { .. }), "{error}");
+        assert_matches!(error, EngineOpenError::Unusable { .. }, "{error}");
         assert!(error.to_string().contains("file") && !error.to_string().contains("exists"), "{error}");
     }
 }
@@ -293,10 +294,10 @@ fn a_corrupt_block_is_an_error_until_its_loss_is_reported() {
     drop(engine);
     flip_bit_in_sstable(&directory, &noise(1)[..20]);
     let engine = open().unwrap();
-    assert!(matches!(
+    assert_matches!(
         engine.get(ColumnFamily::Keys, b"k"),
         Err(ReadError::Salvaging { family: ColumnFamily::Keys, .. })
-    ));
+    );
     assert_eq!(engine.get(ColumnFamily::Meta, b"k").unwrap(), Some("1".into()), "the rest can be read");
     engine.salvage().unwrap();
     assert!(engine.has_new_losses());
@@ -318,8 +319,9 @@ fn a_corrupt_block_is_an_error_until_its_loss_is_reported() {
     std::fs::write(directory.path().join("db/current"), "").unwrap();
     std::fs::write(directory.path().join("catalog"), "").unwrap();
     let error = open().unwrap_err();
-    assert!(
-        matches!(error, EngineOpenError::Corrupt { .. }),
+    assert_matches!(
+        error,
+        EngineOpenError::Corrupt { .. },
         "both copies of the manifest are damaged: {error}"
     );
 }
@@ -362,7 +364,7 @@ fn write_fails_after_the_data_directory_is_deleted() {
     std::fs::remove_dir_all(directory.path()).unwrap();
     let error = engine.commit(batch(&[(ColumnFamily::Keys, "k", Some("2"))])).wait().unwrap_err();
     assert!(error.to_string().contains("deleted"), "{error}");
-    assert!(matches!(engine.health(), EngineHealth::Poisoned { .. }));
+    assert_matches!(engine.health(), EngineHealth::Poisoned { .. });
 }
 
 /// Flips a bit in the record that begins with the bytes `pattern`, in the one SSTable file that contains

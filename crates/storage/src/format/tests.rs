@@ -1,5 +1,7 @@
 //! Tests that pin the on-disk encoding, and check that corruption is detected.
 
+use std::assert_matches;
+
 use super::*;
 use crate::version::{
     Actor, Content, Dot, DotSet, Element, EntryName, ExpiryChange, HlcTimestamp, KeyState, LifetimeId,
@@ -149,15 +151,9 @@ fn intact_record_under_the_wrong_key_is_rejected() {
     );
     // A record of another type has a valid checksum, but its body cannot be decoded.
     let other = encode_record(ColumnFamily::Keys, &raw_key, &u8::MAX);
-    assert!(matches!(
-        decode_record::<KeyState>(ColumnFamily::Keys, &raw_key, &other),
-        Err(RecordError::Body)
-    ));
+    assert_matches!(decode_record::<KeyState>(ColumnFamily::Keys, &raw_key, &other), Err(RecordError::Body));
     let longer = encode_record(ColumnFamily::Keys, &raw_key, &(state(), 0u8));
-    assert!(matches!(
-        decode_record::<KeyState>(ColumnFamily::Keys, &raw_key, &longer),
-        Err(RecordError::Body)
-    ));
+    assert_matches!(decode_record::<KeyState>(ColumnFamily::Keys, &raw_key, &longer), Err(RecordError::Body));
 }
 
 fn keys() -> impl Strategy<Value = StoreKey> {

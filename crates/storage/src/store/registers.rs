@@ -347,6 +347,8 @@ impl RegisterStore {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::{BucketId, DiskEngine, DiskOptions, MemoryEngine, StoreKey, StoreOptions, TreeKey};
 
@@ -421,7 +423,7 @@ mod tests {
         let mut batch = WriteBatch::default();
         batch.put(ColumnFamily::Registers, key.0.clone(), "rot");
         registers.engine.commit(batch).wait().unwrap();
-        assert!(matches!(registers.get::<u64>(&key), Err(ReadError::Corrupt { .. })));
+        assert_matches!(registers.get::<u64>(&key), Err(ReadError::Corrupt { .. }));
         assert!(registers.records::<u64>(GROUPS[0], None).unwrap().is_damaged);
         drop(registers.drop_page(GROUPS[0], None, None, true).unwrap());
         let left = registers.records::<u64>(GROUPS[0], None).unwrap();

@@ -25,6 +25,8 @@ mod tombstone_gc;
 mod typed;
 mod wal_corruption;
 
+use std::assert_matches;
+
 use super::*;
 use crate::engine::{DiskEngine, DiskOptions, MemoryEngine};
 use crate::key::BucketId;
@@ -338,7 +340,7 @@ fn oversized_state_leaves_no_stale_cache_entry() {
 fn foreign_state(actor: u64, seq: u64, text: &'static str) -> KeyState {
     let mut state = KeyState::default();
     state.put(&DotSet::EMPTY, Dot::new(Actor(actor), seq), value(text), NOW_MS);
-    assert!(matches!(state.siblings(), [StoredSibling { .. }]));
+    assert_matches!(state.siblings(), [StoredSibling { .. }]);
     state
 }
 

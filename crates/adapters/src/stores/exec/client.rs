@@ -264,6 +264,8 @@ fn tombstone_dot(operation_id: u64) -> RecordedDot {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -272,7 +274,7 @@ mod tests {
         let admit = || limit.admit(Duration::from_secs(1));
         let mut permits = join_all((0..REQUESTS_IN_FLIGHT_MAX).map(|_| admit())).await;
         assert!(permits.iter().all(Result::is_ok));
-        assert!(matches!(admit().await.unwrap_err().outcome, OperationOutcome::Rejected { .. }));
+        assert_matches!(admit().await.unwrap_err().outcome, OperationOutcome::Rejected { .. });
         permits.pop();
         assert!(admit().await.is_ok());
     }

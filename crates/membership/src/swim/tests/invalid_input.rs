@@ -1,5 +1,6 @@
 //! Tests with malformed, forged and replayed messages, which must be rejected or refuted without harm.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use proptest::collection::vec;
@@ -179,7 +180,7 @@ fn rejected_messages_are_counted_by_reason() {
     let result = cluster.with_node(0, |membership, now| {
         membership.handle(now, SwimInput::Datagram { from, bytes: &huge_incarnation })
     });
-    assert!(matches!(result, Err(WireError::OutOfRange(_))), "{result:?}");
+    assert_matches!(result, Err(WireError::OutOfRange(_)));
 
     let huge_name = {
         let at = genuine.windows(2).position(|window| window == b"m3").unwrap();
@@ -189,12 +190,12 @@ fn rejected_messages_are_counted_by_reason() {
             .splice(at - 1..at + 2, [0x80, 0x80, 0x40].into_iter().chain(std::iter::repeat_n(b'x', 1 << 20)));
         bytes
     };
-    assert!(matches!(send_request(&mut cluster, 0, &huge_name), Err(WireError::OutOfRange(_))));
+    assert_matches!(send_request(&mut cluster, 0, &huge_name), Err(WireError::OutOfRange(_)));
 
     let entries =
         |count: usize| StreamRequest::Fetch { parameters_digest, members: vec![NodeId(1); count] }.encode();
-    assert!(matches!(send_request(&mut cluster, 0, &entries(100_000)), Err(WireError::OutOfRange(_))));
-    assert!(matches!(send_request(&mut cluster, 0, &entries(1_000_000)), Err(WireError::TooLong(_))));
+    assert_matches!(send_request(&mut cluster, 0, &entries(100_000)), Err(WireError::OutOfRange(_)));
+    assert_matches!(send_request(&mut cluster, 0, &entries(1_000_000)), Err(WireError::TooLong(_)));
 
     for length in 0..genuine.len() {
         assert!(send_request(&mut cluster, 0, &genuine[..length]).is_err(), "cut off at {length}");

@@ -1,5 +1,6 @@
 //! Tests of startup, joining, leaving, and the rejection of nodes with other cluster parameters.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -243,8 +244,9 @@ fn node_tolerates_its_own_alias_as_seed() {
         membership.handle(now, crate::swim::SwimInput::Join { seeds: vec![alias] }).unwrap()
     });
     cluster.run(SECOND * 30);
-    assert!(
-        matches!(cluster.events[..], [(_, 0, MembershipEvent::ReachedSelf { address })] if address == alias)
+    assert_matches!(
+        cluster.events[..],
+        [(_, 0, MembershipEvent::ReachedSelf { address })] if address == alias
     );
     assert_eq!(cluster.node(0).members().count(), 1);
 }

@@ -1,5 +1,6 @@
 //! Tests of metadata changes at run time: they reach all nodes and do not enlarge gossip datagrams.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -90,10 +91,10 @@ fn invalid_or_identical_metadata_leaves_record_unchanged() {
     cluster.with_node(0, |membership, now| {
         let unreachable_address =
             MemberMetadata { address: "0.0.0.0:0".parse().unwrap(), ..metadata(&before) };
-        assert!(matches!(
+        assert_matches!(
             membership.set_metadata(now, unreachable_address),
             Err(MemberRecordError::Address(_))
-        ));
+        );
         membership.set_metadata(now, metadata(&before)).unwrap();
         assert_eq!(membership.me().record(), &before);
     });

@@ -1,5 +1,6 @@
 //! Tests of one node's probe rounds: indirect probes, suspicion and local health.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::identity::NodeId;
@@ -84,7 +85,7 @@ fn failed_probe_tries_indirect_probes_then_stream_ping_then_suspects() {
         assert!(helper != target && helper != suspect, "{helper}");
     }
     let (at, output) = round.next().unwrap();
-    assert!(matches!(output, ProbeOutput::StreamPing(_, id) if id == target_id), "{output:?}");
+    assert_matches!(output, ProbeOutput::StreamPing(_, id) if id == target_id);
     assert_eq!(at, begin + MILLISECOND * 550);
     let (at, output) = round.next().unwrap();
     assert_eq!((at, output), (begin + SECOND, ProbeOutput::Suspects(format!("m{target}"))));

@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "bytes of known length are cut up, and a test may panic")]
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use proptest::collection::vec;
@@ -120,7 +121,7 @@ fn out_of_range_counters_are_rejected() {
         let at = bytes.len() - counter;
         let forged = [&bytes[..at], &encode(&u64::MAX), &bytes[at + 1..]].concat();
         let error = Datagram::decode(&forged, &[PARAMETERS_DIGEST]).unwrap_err();
-        assert!(matches!(error, WireError::OutOfRange(_)), "{error}");
+        assert_matches!(error, WireError::OutOfRange(_), "{error}");
     }
 }
 
@@ -133,7 +134,7 @@ fn wrong_version_parameters_and_length_give_distinct_errors() {
         Err(WireError::Version(9))
     );
     assert_eq!(Datagram::decode(&[1; 1_101], &[PARAMETERS_DIGEST]), Err(WireError::TooLong(1_101)));
-    assert!(matches!(Datagram::decode(&[], &[PARAMETERS_DIGEST]), Err(WireError::Malformed(_))));
+    assert_matches!(Datagram::decode(&[], &[PARAMETERS_DIGEST]), Err(WireError::Malformed(_)));
     let long = vec![WIRE_VERSION; EXCHANGE_BYTES_MAX + 1];
     assert_eq!(StreamRequest::decode(&long), Err(WireError::TooLong(EXCHANGE_BYTES_MAX + 1)));
 }
@@ -162,7 +163,7 @@ fn out_of_range_requests_are_rejected() {
     let bytes = sync_request(record("abcdef", Tokens::default()), vec![]).encode();
     let at = bytes.windows(6).position(|window| window == b"abcdef").unwrap();
     let long = [&bytes[..at - 1], &[65], &[b'x'; NAME_BYTES_MAX + 1], &bytes[at + 6..]].concat();
-    assert!(matches!(StreamRequest::decode(&long), Err(WireError::OutOfRange(_))));
+    assert_matches!(StreamRequest::decode(&long), Err(WireError::OutOfRange(_)));
     let trailing = [&bytes[..], &[0]].concat();
     assert!(StreamRequest::decode(&trailing).unwrap_err().to_string().contains("1 unexpected trailing"));
 }
@@ -173,7 +174,7 @@ fn forged_length_does_not_allocate() {
     let mut bytes = vec![WIRE_VERSION, 2];
     bytes.extend_from_slice(&encode(&PARAMETERS_DIGEST));
     bytes.extend_from_slice(&encode(&(1_u64 << 60)));
-    assert!(matches!(StreamRequest::decode(&bytes), Err(WireError::Malformed(_))));
+    assert_matches!(StreamRequest::decode(&bytes), Err(WireError::Malformed(_)));
 }
 
 proptest! {

@@ -3,6 +3,7 @@
 
 mod read_policies;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use chinwag_protocol::wire::{Consistency, ErrorCode, MemberState};
@@ -261,8 +262,9 @@ fn put_is_acknowledged_only_once_durable_at_the_coordinator() {
     put.respond(2, Ok(ReplicaResponse::Stored));
     assert!(put.take_actions().is_empty());
     put.respond(0, Ok(ReplicaResponse::Stored));
-    assert!(
-        matches!(&put.take_actions()[..], [CoordinatorAction::RespondToPut { replicas, .. }] if replicas.len() == 3)
+    assert_matches!(
+        &put.take_actions()[..],
+        [CoordinatorAction::RespondToPut { replicas, .. }] if replicas.len() == 3
     );
     assert_eq!(put.pending.next_deadline(), None, "nothing is left");
 }
@@ -282,11 +284,12 @@ fn hint_is_stored_once_a_replica_times_out() {
     let mut put = Fixture::put(2);
     put.respond(0, Ok(ReplicaResponse::Stored));
     put.respond(1, Ok(ReplicaResponse::Stored));
-    assert!(matches!(&put.take_actions()[..], [CoordinatorAction::RespondToPut { .. }]));
+    assert_matches!(&put.take_actions()[..], [CoordinatorAction::RespondToPut { .. }]);
     put.expire();
     let late = put.members[2];
-    assert!(
-        matches!(&put.take_actions()[..], [CoordinatorAction::StoreHints { missed, .. }] if *missed == [late])
+    assert_matches!(
+        &put.take_actions()[..],
+        [CoordinatorAction::StoreHints { missed, .. }] if *missed == [late]
     );
 }
 
@@ -332,8 +335,9 @@ fn incomplete_replica_counts_only_as_a_last_resort() {
     get.respond(1, Err("no"));
     assert!(get.take_actions().is_empty());
     get.respond(2, Err("no"));
-    assert!(
-        matches!(&get.take_actions()[..], [CoordinatorAction::RespondToGet(GetOutcome { state: known, .. })] if *known == state(1))
+    assert_matches!(
+        &get.take_actions()[..],
+        [CoordinatorAction::RespondToGet(GetOutcome { state: known, .. })] if *known == state(1)
     );
 }
 
@@ -346,14 +350,15 @@ fn epoch_mismatch_resends_to_outdated_replica_and_restarts_outdated_request() {
     put.handle_event(|pending, context, actions| {
         pending.handle_catch_up(behind.0, &view, true, context, actions)
     });
-    assert!(
-        matches!(&put.actions[..], [CoordinatorAction::Send(request)] if request.targets[..] == [behind])
+    assert_matches!(
+        &put.actions[..],
+        [CoordinatorAction::Send(request)] if request.targets[..] == [behind]
     );
     let newer = view.with_configuration(Arc::new(view.configuration.recovered(put.members[0], 1, 1)));
     put.handle_event(|pending, context, actions| {
         pending.handle_catch_up(behind.0, &newer, true, context, actions)
     });
-    assert!(matches!(&put.take_actions()[..], [CoordinatorAction::Restart(_)]));
+    assert_matches!(&put.take_actions()[..], [CoordinatorAction::Restart(_)]);
     assert_eq!(put.pending.next_deadline(), None, "nothing is left");
 }
 
@@ -478,9 +483,10 @@ fn put_tries_fallbacks_without_waiting_for_replicas_that_do_not_count() {
     put.respond(0, Ok(ReplicaResponse::Stored));
     put.respond(1, Err("the disk failed"));
     put.respond(3, Ok(ReplicaResponse::Stored));
-    assert!(matches!(put.actions.last(), Some(CoordinatorAction::RespondToPut { .. })));
+    assert_matches!(put.actions.last(), Some(CoordinatorAction::RespondToPut { .. }));
     put.expire();
-    assert!(
-        matches!(put.actions.last(), Some(CoordinatorAction::StoreHints { missed, .. }) if *missed == [put.members[2]])
+    assert_matches!(
+        put.actions.last(),
+        Some(CoordinatorAction::StoreHints { missed, .. }) if *missed == [put.members[2]]
     );
 }

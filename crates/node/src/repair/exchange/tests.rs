@@ -1,5 +1,6 @@
 //! Tests of exchanges between two in-memory replicas, without a network or a cluster.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
@@ -232,7 +233,7 @@ async fn responder_at_its_concurrency_limit_reports_busy() {
         .acquire_many(u32::try_from(ExchangeSize::Small.concurrency()).unwrap())
         .await
         .unwrap();
-    assert!(matches!(run_exchange(&a, &b).await, Err(ExchangeError::Busy)));
+    assert_matches!(run_exchange(&a, &b).await, Err(ExchangeError::Busy));
 }
 
 #[tokio::test(start_paused = true)]
@@ -256,7 +257,7 @@ async fn protocol_error_is_distinguished_from_a_closed_stream() {
         .unwrap()
         .opening_frame(EpochTag::default());
     let error = respond(opening).await;
-    assert!(matches!(error, ExchangeError::Closed(_) | ExchangeError::Ended), "{error}");
+    assert_matches!(error, ExchangeError::Closed(_) | ExchangeError::Ended, "{error}");
     assert!(!error.is_protocol_error());
 }
 

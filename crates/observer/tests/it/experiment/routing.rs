@@ -1,5 +1,7 @@
 //! Tests of the sessions that fail over.
 
+use std::assert_matches;
+
 use chinwag_history::history::OperationOutcome;
 use chinwag_history::metrics::{MetricsSettings, measure};
 use chinwag_observer::measures::{Measure, ResultTable};
@@ -42,7 +44,7 @@ fn sessions_leave_a_crashed_node_and_return_to_it() {
         assert!(!failed.is_empty(), "a write with an unknown outcome is not sent again");
         for operation in &failed {
             assert!(operation.is_write() && operation.node == "node0", "{operation:?}");
-            assert!(matches!(operation.outcome, OperationOutcome::Unknown { .. }), "{operation:?}");
+            assert_matches!(operation.outcome, OperationOutcome::Unknown { .. }, "{operation:?}");
         }
         let sessions: BTreeSet<_> = failed.iter().map(|it| it.session).collect();
         assert_eq!(sessions.len(), failed.len(), "a session tries the crashed node once");

@@ -1,5 +1,6 @@
 //! The retries and the failover of the Rust client.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -122,7 +123,7 @@ async fn watch_continues_on_another_node_when_its_contact_is_isolated() {
     cluster.isolate("a").await;
     client(&cluster.nodes[&'b']).put("key", "value").await.unwrap();
     let changes = watch.poll(LONG_TIMEOUT).await.unwrap();
-    assert!(matches!(&changes.entries[..], [entry] if entry.exists()), "{changes:?}");
+    assert_matches!(&changes.entries[..], [entry] if entry.exists(), "{changes:?}");
 }
 
 #[tokio::test(start_paused = true)]

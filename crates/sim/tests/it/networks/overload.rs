@@ -1,5 +1,6 @@
 //! Tests of the gate: one hot key, one busy client or many waiting requests cannot take a node from the others.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -225,7 +226,7 @@ async fn concurrent_writes_of_a_large_set_share_their_work_and_keep_their_replie
     // In each round, the first write starts at once, and the other 15 become one.
     assert!(writes.len() <= 2 * 10, "{}", writes.len());
     let stored = cluster.client("c").bucket("typed").get("set").await.unwrap().into_value();
-    assert!(matches!(stored, Some(TypedValue::Set(members)) if members.len() == 580));
+    assert_matches!(stored, Some(TypedValue::Set(members)) if members.len() == 580);
 
     // Once the key is no longer busy, each write takes only its two round trips.
     sleep(Duration::from_secs(1)).await;
@@ -289,7 +290,7 @@ async fn gets_of_a_hot_set_share_reads_and_see_all_acknowledged_writes() {
             for _ in 0..10 {
                 let expected = acknowledged.get();
                 let stored = readers_client.get("set").await.unwrap().into_value();
-                assert!(matches!(stored, Some(TypedValue::Set(members)) if members.len() >= expected));
+                assert_matches!(stored, Some(TypedValue::Set(members)) if members.len() >= expected);
                 ends.push(Instant::now());
             }
             ends
@@ -377,6 +378,6 @@ async fn write_of_a_busy_set_keeps_its_own_level_and_timeout() {
         add("hasty", Consistency::All, 400),
         add("patient", Consistency::All, 10_000)
     );
-    assert!(matches!((first, quorum, patient), ((Ok(1), 2000..), (Ok(1), ..10), (Ok(1), 2000..))));
-    assert!(matches!(hasty, (Err(ErrorCode::Unavailable), ..400)), "{hasty:?}");
+    assert_matches!((first, quorum, patient), ((Ok(1), 2000..), (Ok(1), ..10), (Ok(1), 2000..)));
+    assert_matches!(hasty, (Err(ErrorCode::Unavailable), ..400));
 }

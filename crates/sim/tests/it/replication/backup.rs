@@ -1,5 +1,6 @@
 //! Tests of cluster backups and restores.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
@@ -166,14 +167,14 @@ async fn resumed_restore_adds_no_siblings_and_keeps_later_changes() {
     let truncated = ClusterBackupReader::new(&file[..file.len() - 100]).unwrap();
     let plan = new.admin().plan_restore(truncated, RestoreOptions::default()).await.unwrap();
     let resume = RestoreOptions { only: None, resume: Some(plan.id().to_string().parse().unwrap()) };
-    assert!(matches!(plan.run(|_| ()).await, Err(TransferError::File(_))));
+    assert_matches!(plan.run(|_| ()).await, Err(TransferError::File(_)));
     assert!(values(&new.bucket("last"), "large").await.is_empty());
     delete(&new, "deleted").await;
     new.put("overwritten", "new").context(new.get("overwritten").await.unwrap().context).await.unwrap();
 
-    assert!(matches!(restore(&new, &file, RestoreOptions::default()).await, Err(TransferError::NotEmpty(_))));
+    assert_matches!(restore(&new, &file, RestoreOptions::default()).await, Err(TransferError::NotEmpty(_)));
     let (other, _) = back_up(&source.client()).await;
-    assert!(matches!(restore(&new, &other, resume.clone()).await, Err(TransferError::WrongRestoreId)));
+    assert_matches!(restore(&new, &other, resume.clone()).await, Err(TransferError::WrongRestoreId));
     restore(&new, &file, resume).await.unwrap();
     assert_eq!(values(&new, "kept").await, ["old"]);
     assert_eq!(values(&new, "overwritten").await, ["new"]);
@@ -182,7 +183,7 @@ async fn resumed_restore_adds_no_siblings_and_keeps_later_changes() {
 
     new.bucket("last").delete("large", None).await.unwrap();
     let options = RestoreOptions { only: Some(("last".to_owned(), "last".to_owned())), resume: None };
-    assert!(matches!(restore(&new, &file, options.clone()).await, Err(TransferError::HasTombstones(_))));
+    assert_matches!(restore(&new, &file, options.clone()).await, Err(TransferError::HasTombstones(_)));
     new.admin().delete_bucket("last").await.unwrap();
     restore(&new, &file, options).await.unwrap();
     assert_eq!(values(&new.bucket("last"), "large").await.len(), 1);

@@ -1,5 +1,7 @@
 //! Tests of deleting buckets.
 
+use std::assert_matches;
+
 use chinwag_client::admin::{BucketKind, RingChange};
 use chinwag_client::{Consistency, ErrorCode};
 use chinwag_node::storage::{ColumnFamily, Engine as _};
@@ -29,7 +31,7 @@ async fn node_that_was_down_drops_a_deleted_bucket_whose_name_was_reused() {
     for name in ["carts", "locks", "locks"] {
         carts.admin().delete_bucket(name).await.unwrap();
     }
-    assert!(matches!(carts.get("k0").await, Err(error) if error.code() == ErrorCode::Invalid));
+    assert_matches!(carts.get("k0").await, Err(error) if error.code() == ErrorCode::Invalid);
     let counts =
         |cluster: &SmallCluster, node| [Keys, Index, Hints, Registers].map(|it| records(cluster, node, it));
     until("a has removed the records", || counts(&cluster, 'a') == [1, 1, 0, 0]).await;

@@ -1,5 +1,6 @@
 //! Tests of sessions, watches and read-modify-write updates on several nodes.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -103,13 +104,13 @@ async fn a_hundred_writers_lose_no_increment() {
         assert_eq!(merged.len() / 2, 100 * each, "{bucket}");
     }
     let rejected = clients[0].bucket("lww").update("visits", adding(0)).await;
-    assert!(matches!(
+    assert_matches!(
         rejected,
         Err(UpdateError::NotApplied(RequestError::Response(ErrorResponse {
             code: ErrorCode::WrongKind,
             ..
         })))
-    ));
+    );
 }
 
 /// Returns a merge function that adds `element` to a set of two-byte numbers.

@@ -1,5 +1,6 @@
 //! Tests of late writes, retries, retained deletes and conflicts.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -231,7 +232,7 @@ async fn retained_delete_outlasts_repair_and_is_restored_from_a_backup() {
             .plan_restore(ClusterBackupReader::new(file).unwrap(), RestoreOptions::default())
             .await
     };
-    assert!(matches!(plan(&client, &file[..]).await, Err(TransferError::HasRetainedDeletes(_))));
+    assert_matches!(plan(&client, &file[..]).await, Err(TransferError::HasRetainedDeletes(_)));
     let restored = Cluster::start("abc", |_| ()).await;
     plan(restored.at("a"), &file[..]).await.unwrap().run(|_| ()).await.unwrap();
 
@@ -329,8 +330,8 @@ async fn resolution_keeps_the_expiry_and_follows_the_policy_for_deletes() {
         client.put(key, "edit").context(draft).ttl(Duration::from_hours(1)).await.unwrap();
         let expiry = async || client.get(key).await.unwrap().ttl.map(|ttl| ttl.expires_at_ms);
         let before = expiry().await;
-        assert!(matches!(client.resolve_conflict(key, highest).await, Err(UpdateError::ConflictingDelete)));
-        assert!(matches!(client.update(key, |_| Ok("v".into())).await, Err(UpdateError::ConflictingDelete)));
+        assert_matches!(client.resolve_conflict(key, highest).await, Err(UpdateError::ConflictingDelete));
+        assert_matches!(client.update(key, |_| Ok("v".into())).await, Err(UpdateError::ConflictingDelete));
         assert!(client.conflicting_delete(policy).resolve_conflict(key, highest).await.unwrap());
         assert_eq!(
             (siblings(client, key).await.len(), expiry().await),

@@ -1,5 +1,6 @@
 //! Tests of restores into buckets that are in use, and of deleting a prefix.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -203,8 +204,8 @@ async fn lease_is_not_restored_and_a_bucket_of_another_kind_is_rejected() {
     assert_eq!(restore(client, file, &replacing("locks")).await.unwrap(), [Expired]);
     assert_eq!(client.read("lease").await.unwrap(), None);
     let into_default = LiveRestoreOptions { into: Some("default".into()), ..replacing("locks") };
-    assert!(matches!(restore(client, file, &into_default).await, Err(TransferError::WrongKind { .. })));
-    assert!(matches!(restore(client, file, &replacing("other")).await, Err(TransferError::NotInBackup(_))));
+    assert_matches!(restore(client, file, &into_default).await, Err(TransferError::WrongKind { .. }));
+    assert_matches!(restore(client, file, &replacing("other")).await, Err(TransferError::NotInBackup(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -271,5 +272,5 @@ async fn cluster_of_version_0_4_deletes_a_prefix_but_refuses_a_restore_and_an_er
     assert_eq!(client.delete_prefix("k", |_| ()).await.unwrap().deleted, 1);
     assert_eq!(restore(&client, &file, &replacing("default")).await.unwrap_err().hint(), hint);
     let erased = client.admin().erase(|_| ()).await;
-    assert!(matches!(erased, Err(ErasureError::Request(error)) if error.hint() == hint));
+    assert_matches!(erased, Err(ErasureError::Request(error)) if error.hint() == hint);
 }

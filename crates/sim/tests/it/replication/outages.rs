@@ -1,5 +1,6 @@
 //! Tests of node behaviour when peers are down, when startup fails, and after a crash.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use chinwag_client::Consistency;
@@ -55,7 +56,7 @@ async fn failed_start_leaves_the_data_directory_unchanged() {
     let before = metadata(&engine);
     config.parameters.partitioner = Partitioner::ByteOrdered;
     let error = net.start_error(config, Arc::new(engine.reopen())).await;
-    assert!(matches!(error, StartError::ParameterMismatch(_)));
+    assert_matches!(error, StartError::ParameterMismatch(_));
     assert_eq!(metadata(&engine), before);
 }
 

@@ -1,5 +1,6 @@
 //! Tests that clients route requests to the primaries of their keys, and fail over when one stops.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use chinwag_client::wire::MemberState;
@@ -120,8 +121,9 @@ async fn client_routes_to_primaries_and_fails_over_when_one_stops() {
 
     until("all know that it has left", || nodes.iter().all(|it| has_left(it, "f"))).await;
     let strict = application.put(key, "fourth").consistency(Consistency::All).strict(true).await;
-    assert!(
-        matches!(strict, Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))),
+    assert_matches!(
+        strict,
+        Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. })),
         "no member can do it: {strict:?}"
     );
 }

@@ -1,5 +1,7 @@
 //! Tests of the access policy on nodes that have lost their disks.
 
+use std::assert_matches;
+
 use chinwag_client::{ErrorCode, ErrorResponse, RequestError};
 use chinwag_sim::virtual_time_runtime;
 
@@ -16,12 +18,9 @@ fn a_node_with_a_new_disk_does_not_assume_an_empty_policy() {
         cluster.wipe("a").await;
         cluster.node('a').authorizer().policy().unwrap_err();
         let revoked = cluster.client('a').admin().revoke_credential("app").await;
-        assert!(
-            matches!(
-                revoked,
-                Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))
-            ),
-            "{revoked:?}"
+        assert_matches!(
+            revoked,
+            Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))
         );
 
         cluster.partition_only("", "").await;

@@ -1,5 +1,6 @@
 //! Tests of changes to a bucket while a majority of the voters is reachable, but a quorum of replicas is not.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
@@ -65,12 +66,12 @@ async fn name_is_not_reused_until_the_replicas_know_of_the_deletion() {
         cluster.freeze_disks("");
     };
     let (deleted, ()) = tokio::join!(operator.admin().delete_bucket("carts"), partitioning);
-    assert!(matches!(&deleted, Err(error) if error.code() == ErrorCode::Unknown), "{deleted:?}");
+    assert_matches!(&deleted, Err(error) if error.code() == ErrorCode::Unknown);
     operator.admin().delete_bucket("carts").await.unwrap_err();
-    assert!(matches!(
+    assert_matches!(
         create().await,
         Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))
-    ));
+    );
 
     cluster.partition_only("", "").await;
     operator.admin().delete_bucket("carts").await.unwrap();

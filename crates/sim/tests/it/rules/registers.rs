@@ -1,6 +1,7 @@
 //! Tests of a register whose acceptors change, lose their disks or are rolled back. The rules of a single
 //! Paxos round are tested in `chinwag-consensus`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
@@ -212,10 +213,10 @@ fn vote_is_synced_before_it_counts_or_is_visible() {
     play(async |cluster| {
         cluster.write_without("").await;
         cluster.stall("bc", "key");
-        assert!(matches!(
+        assert_matches!(
             cluster.registers('f').write("key", "next").await,
             Err(RegisterError::Unknown { .. })
-        ));
+        );
         assert_eq!(cluster.finds_register('e').await, None);
     });
 }
@@ -329,10 +330,10 @@ fn retried_write_of_unknown_outcome_is_applied_once() {
     play(async |cluster| {
         let id = cluster.write_in_doubt().await;
         let b = cluster.registers('b');
-        assert!(matches!(
+        assert_matches!(
             cluster.registers('a').write("key", "hopeless").await,
             Err(RegisterError::NotApplied(_))
-        ));
+        );
         assert_eq!(b.write("key", "second").repeating(id).await.unwrap(), 2);
         assert_eq!(b.cas("key", Expectation::Version(2), "third").await.unwrap(), 3);
         assert_eq!(b.write("key", "second").repeating(id).await.unwrap(), 2);
@@ -340,7 +341,7 @@ fn retried_write_of_unknown_outcome_is_applied_once() {
         assert_eq!(b.read("key").await.unwrap().unwrap().value, "third");
         cluster.partition_only("", "").await;
         cluster.delete_and_await_gc().await;
-        assert!(matches!(b.write("key", "second").repeating(id).await, Err(RegisterError::Unknown { .. })));
+        assert_matches!(b.write("key", "second").repeating(id).await, Err(RegisterError::Unknown { .. }));
         assert_eq!(cluster.finds_register('b').await, Some(false));
     });
 }
@@ -353,7 +354,7 @@ fn write_resolved_as_not_applied_is_never_applied() {
         let a = cluster.registers('a');
         assert_eq!(cluster.registers('b').resolve("key", id).await.unwrap(), None);
         cluster.partition_only("", "").await;
-        assert!(matches!(a.write("key", "second").repeating(id).await, Err(RegisterError::NotApplied(_))));
+        assert_matches!(a.write("key", "second").repeating(id).await, Err(RegisterError::NotApplied(_)));
         assert_eq!(a.read("key").await.unwrap().unwrap().value, "first");
     });
 }
@@ -467,7 +468,7 @@ fn operation_id_from_a_clock_far_ahead_blocks_no_writes() {
     play(async |cluster| {
         let a = cluster.registers('a');
         let resolve = async |born| a.resolve("key", OperationId { created_at_us: born, client: 1 }).await;
-        assert!(matches!(resolve(u64::MAX).await, Err(error) if error.code() == ErrorCode::Invalid));
+        assert_matches!(resolve(u64::MAX).await, Err(error) if error.code() == ErrorCode::Invalid);
         assert_eq!(resolve(1 << 53).await.unwrap(), None);
         sleep(GC_TIME).await;
         assert_eq!(a.write("key", "value").await.unwrap(), 1);
@@ -533,7 +534,7 @@ fn expired_register_is_deleted_without_a_read_while_an_acceptor_is_down() {
             let group = ReplicaGroup { partition: 0, class: 3 };
             cluster.node('b').store().registers().absences(group, None).unwrap().records
         };
-        assert!(matches!(records(cluster)[..], [(_, RegisterAbsence::Since(_))]));
+        assert_matches!(records(cluster)[..], [(_, RegisterAbsence::Since(_))]);
         let changes = watch.next().await.unwrap().entries;
         assert!(!changes.is_empty() && changes.iter().all(|entry| !entry.exists()));
         cluster.start("a").await;

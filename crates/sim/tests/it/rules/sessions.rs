@@ -1,6 +1,7 @@
 //! Tests of session guarantees. Where a session's read is rejected, a plain read shows the stale result that
 //! the session was protected from.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use chinwag_client::Consistency::{All, One};
@@ -219,7 +220,7 @@ async fn dependency_on_no_node_is_reported_lost_until_the_loss_is_accepted() {
     cluster.change("", "", "a").await;
     for coordinator in ['b', 'f'] {
         let result = cluster.sees(coordinator, &token, "key").await;
-        assert!(matches!(&result, Err(error) if error.code() == ErrorCode::DependencyLost), "{result:?}");
+        assert_matches!(&result, Err(error) if error.code() == ErrorCode::DependencyLost);
     }
     assert_eq!(cluster.resume('b', &token).get("key").accept_loss(true).await.unwrap().siblings, []);
     cluster.crash("f").await;

@@ -1,5 +1,6 @@
 //! Tests of typed buckets and per-key expiry on complete nodes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use chinwag_client::Consistency::{All, One, Quorum};
@@ -110,17 +111,14 @@ async fn an_increment_with_an_unknown_outcome_is_not_repeated() {
         }
     };
     let (outcome, ()) = tokio::join!(forwarder.increment("n", 1), isolate_coordinator);
-    assert!(matches!(&outcome, Err(error) if error.code() == ErrorCode::Unknown), "{outcome:?}");
+    assert_matches!(&outcome, Err(error) if error.code() == ErrorCode::Unknown);
     cluster.partition_only("", "").await;
 
     cluster.partition("a", "bc");
     let failed_read = cluster.typed('a').increment("n", 10).await;
-    assert!(
-        matches!(
-            failed_read,
-            Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))
-        ),
-        "{failed_read:?}"
+    assert_matches!(
+        failed_read,
+        Err(RequestError::Response(ErrorResponse { code: ErrorCode::Unavailable, .. }))
     );
     cluster.partition_only("", "").await;
     assert_eq!(forwarder.consistency(All).increment("n", 0).await.unwrap(), 1);
@@ -137,7 +135,7 @@ async fn a_typed_write_in_a_session_observes_the_sessions_earlier_writes() {
         let mut session = cluster.typed('b').consistency(One).resume(session.token());
         let remove = || [TypedOp::RemoveMembers(vec!["red".into()])];
         let outcome = session.apply(key, remove()).await;
-        assert!(matches!(&outcome, Err(error) if error.code() == ErrorCode::DependencyNotMet), "{outcome:?}");
+        assert_matches!(&outcome, Err(error) if error.code() == ErrorCode::DependencyNotMet);
         cluster.partition_only("", "").await;
         assert_eq!(session.apply(key, remove()).await.unwrap().replies, [Ok(TypedReply::Integer(1))]);
     }
@@ -164,7 +162,7 @@ async fn the_dependencies_of_an_increment_outlast_later_increments() {
     let mut reader = counters.session(Guarantees::CAUSAL);
     reader.get("count").await.unwrap();
     let photo = counters.bucket("photos").resume(reader.token()).get("photo").await;
-    assert!(matches!(&photo, Err(error) if error.code() == ErrorCode::DependencyNotMet), "{photo:?}");
+    assert_matches!(&photo, Err(error) if error.code() == ErrorCode::DependencyNotMet);
 }
 
 #[tokio::test(start_paused = true)]
@@ -212,7 +210,7 @@ async fn operations_require_a_typed_bucket_and_conditions_require_its_setting() 
     let cluster = ScriptedCluster::with_typed_bucket(false).await;
     let client = cluster.typed('a');
     assert_eq!(cluster.client('a').increment("n", 1).await.unwrap_err().code(), ErrorCode::WrongKind);
-    assert!(matches!(client.apply("n", []).await, Err(error) if error.code() == ErrorCode::Invalid));
+    assert_matches!(client.apply("n", []).await, Err(error) if error.code() == ErrorCode::Invalid);
     assert_eq!(client.apply("n", [TypedOp::GetDelete]).await.unwrap_err().code(), ErrorCode::WrongKind);
     assert_eq!(
         client.add_members("n", vec![""; NAMES_MAX + 1]).await.unwrap_err().code(),

@@ -1,5 +1,7 @@
 //! The engine and the store on a simulated disk: every record is either right or reported as possibly lost.
 
+use std::assert_matches;
+
 use super::*;
 use crate::engine::sstables::intact_blocks;
 use crate::engine::{AdmissionError, Durability, EngineHealth, KeyRange, LossReport, WriteBatch};
@@ -327,8 +329,8 @@ async fn writes_beyond_the_allocated_space_wait_until_a_full_disk_has_space() {
     let mut large = std::pin::pin!(put("large", 3 << 20));
     for _ in 0..3 {
         timeout(stall_timeout, &mut large).await.unwrap_err();
-        assert!(matches!(engine.health(), EngineHealth::NoSpace { .. }));
-        assert!(matches!(engine.admit(), Err(AdmissionError::NoSpace { .. })));
+        assert_matches!(engine.health(), EngineHealth::NoSpace { .. });
+        assert_matches!(engine.admit(), Err(AdmissionError::NoSpace { .. }));
         assert!(engine.get(ColumnFamily::Meta, b"small").unwrap().is_some());
     }
     large.await.unwrap();

@@ -1,5 +1,7 @@
 //! Tests of the writer thread with sinks that fail, block and panic.
 
+use std::assert_matches;
+
 use super::*;
 use crate::engine::ScanLimit;
 use std::path::Path;
@@ -260,7 +262,7 @@ fn sink_panic_fails_pending_commits() {
     );
     writer.spawn(stepper).unwrap();
     assert_eq!(writer.commit(put("a", "1")).wait(), Err(CommitError::Poisoned));
-    assert!(matches!(writer.close(), Err(CloseError::Poisoned { .. })));
+    assert_matches!(writer.close(), Err(CloseError::Poisoned { .. }));
 }
 
 #[test]
@@ -275,7 +277,7 @@ fn each_sync_policy_syncs_at_the_right_time() {
 
     let every = script(SyncPolicy::Every(Duration::ZERO), STALL_TIMEOUT);
     every.writer.commit(put("a", "1")).discard();
-    assert!(matches!(every.allow(), SinkCall::Write(_)));
+    assert_matches!(every.allow(), SinkCall::Write(_));
     assert_eq!(every.allow(), SinkCall::Sync);
 
     let on_request = script(SyncPolicy::OnRequest, STALL_TIMEOUT);
@@ -292,7 +294,7 @@ fn each_sync_policy_syncs_at_the_right_time() {
     on_request.results.send(Ok(())).unwrap();
     commit.wait().expect("expendable metadata causes no sync");
     on_request.writer.commit(put("c", "1")).discard();
-    assert!(matches!(on_request.allow(), SinkCall::Write(_)));
+    assert_matches!(on_request.allow(), SinkCall::Write(_));
     on_request.results.send(Ok(())).unwrap();
     on_request.writer.close().unwrap();
     assert_eq!(on_request.calls.recv().unwrap(), SinkCall::Sync, "closing syncs what is left");
@@ -344,7 +346,7 @@ async fn full_queue_does_not_hide_a_stalled_disk() {
     let (commit, _) = script.write(batch);
     assert_eq!(script.writer.admit(), Err(AdmissionError::Busy));
     tokio::time::advance(REJECT_AFTER_STALL).await;
-    assert!(matches!(script.writer.admit(), Err(AdmissionError::Stalled { .. })));
+    assert_matches!(script.writer.admit(), Err(AdmissionError::Stalled { .. }));
     script.results.send(Ok(())).unwrap();
     commit.wait().unwrap();
 }
@@ -494,7 +496,7 @@ fn full_disk_rejects_writes_until_there_is_space() {
 #[test]
 fn disk_that_is_full_at_startup_rejects_the_first_write() {
     let script = script_on(SyncPolicy::OnRequest, STALL_TIMEOUT, 0);
-    assert!(matches!(script.writer.admit(), Err(AdmissionError::NoSpace { free: 0, needed: RESERVE, .. })));
+    assert_matches!(script.writer.admit(), Err(AdmissionError::NoSpace { free: 0, needed: RESERVE, .. }));
     assert_eq!(script.writer.close(), Ok(()), "a full disk keeps nobody from stopping");
 }
 
@@ -506,7 +508,7 @@ async fn stalled_disk_rejects_writes_within_a_second() {
     tokio::time::advance(REJECT_AFTER_STALL / 2).await;
     script.writer.admit().unwrap();
     tokio::time::advance(REJECT_AFTER_STALL / 2).await;
-    assert!(matches!(script.writer.admit(), Err(AdmissionError::Stalled { .. })));
+    assert_matches!(script.writer.admit(), Err(AdmissionError::Stalled { .. }));
     assert_eq!(script.writer.memtables().get(ColumnFamily::Keys, b"b"), Ok(None), "reads go on");
     script.results.send(Ok(())).unwrap();
     commit.wait().unwrap();

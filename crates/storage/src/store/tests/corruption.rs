@@ -1,6 +1,8 @@
 //! Tests of corrupt records: they are counted, never served, repaired by other replicas, and cause no loss of
 //! versions that other replicas hold.
 
+use std::assert_matches;
+
 use super::*;
 use crate::engine::{ColumnFamily, EngineHealth, ScanLimit, ScanPage};
 use crate::format;
@@ -88,7 +90,7 @@ fn corrupt_record_is_absent_and_counted_once() {
 fn record_being_salvaged_is_not_treated_as_absent() {
     let engine = SalvagingEngine(MemoryEngine::new(), format::state_key(&key("bad")));
     let store = Store::open(Arc::new(engine), &options()).unwrap();
-    assert!(matches!(store.get(&key("bad")), Err(ReadError::Salvaging { .. })));
+    assert_matches!(store.get(&key("bad")), Err(ReadError::Salvaging { .. }));
     let overwritten = store.put(&key("bad"), None, value("1"), NOW_MS);
     assert!(overwritten.is_err(), "the record may be intact, and have siblings");
 }

@@ -1,6 +1,7 @@
 //! Tests of last-writer-wins buckets: replicas agree on the winning version, and a wrong clock decides
 //! nothing once some replica knows cluster time.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -288,7 +289,7 @@ fn paused_node_confirms_cluster_time_before_judging_a_timestamp() {
     awake.merge(&asleep.put(NOW_MS, "old"));
     let new = awake.put(NOW_MS + HOUR_MS, "new");
     asleep.clock.is_unconfirmed.store(true, Relaxed);
-    assert!(matches!(asleep.store.merge(&key("k"), &new), Err(WriteError::TimeUnconfirmed)));
+    assert_matches!(asleep.store.merge(&key("k"), &new), Err(WriteError::TimeUnconfirmed));
     asleep.clock.now_ms.store(NOW_MS + HOUR_MS, Relaxed);
     asleep.merge(&new);
     awake.merge(&asleep.state());

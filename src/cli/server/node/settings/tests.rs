@@ -1,5 +1,7 @@
 //! Tests of a node's settings, and of configuration files of earlier versions.
 
+use std::assert_matches;
+
 use chinwag_observer::spec::ExperimentFile;
 
 use super::*;
@@ -100,7 +102,7 @@ fn last_write_wins_of_0_2_0_selects_the_kind_of_the_default_bucket() {
     {
         let with_kind = |kind| buckets(&format!("{key}\nbuckets.default.kind = '{kind}'"), variable);
         assert_eq!(with_kind("typed").unwrap(), buckets("kind = 'lww'", false).unwrap());
-        assert!(matches!(with_kind("siblings"), Err(NodeCommandError::Buckets(_))));
+        assert_matches!(with_kind("siblings"), Err(NodeCommandError::Buckets(_)));
     }
 }
 

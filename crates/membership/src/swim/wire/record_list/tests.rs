@@ -2,6 +2,8 @@
 
 #![expect(clippy::indexing_slicing, reason = "bytes of known length are cut up, and a test may panic")]
 
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, proptest};
 use proptest::prop_oneof;
@@ -113,7 +115,7 @@ fn oversized_and_invalid_lists_are_rejected() {
     let most = [first, &second.repeat(MEMBERS_MAX - 1)].concat();
     assert_eq!(read(&most).unwrap().len(), MEMBERS_MAX);
     let error = read(&[&most, second].concat()).unwrap_err();
-    assert!(matches!(error, WireError::OutOfRange(_)), "{error}");
+    assert_matches!(error, WireError::OutOfRange(_), "{error}");
     // An empty name, invalid characters in a name, and port 0.
     for (at, byte) in [(2, 0), (3, b'/'), (bytes.len() - 10, 0xe4), (19, 0)] {
         let mut bytes = bytes.clone();
@@ -121,7 +123,7 @@ fn oversized_and_invalid_lists_are_rejected() {
         assert!(read(&bytes).is_err(), "{byte} at {at}");
     }
     for length in 1..first.len() {
-        assert!(matches!(read(&bytes[..length]), Err(WireError::Malformed(_))), "cut off at {length}");
+        assert_matches!(read(&bytes[..length]), Err(WireError::Malformed(_)), "cut off at {length}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests of speculative retries and of blocking read repair in the coordinator's state machine.
 
+use std::assert_matches;
+
 use super::*;
 
 const RETRY: Duration = ReadPolicy::DEFAULT.speculative_retry;
@@ -101,7 +103,7 @@ fn blocked_get_responds_once_the_stale_replica_or_a_spare_has_its_result() {
         assert!(repair.take_actions().is_empty());
         repair.respond(index, Ok(ReplicaResponse::Stored));
         let actions = repair.take_actions();
-        assert!(matches!(actions[0], CoordinatorAction::CountReadRepair));
+        assert_matches!(actions[0], CoordinatorAction::CountReadRepair);
         assert_eq!(responders(&actions[1..]), &repair.members[..2]);
     }
 }
