@@ -12,6 +12,8 @@
 //! idle time begins when the write has ended, because a slow or busy machine would otherwise have none. The gets of such a key
 //! also wait for its next turn, and then share one read, because each would find the replicas different and merge their states.
 //! If the key's writers use other nodes, a get that finds the replicas different starts the turns.
+//!
+//! A request with a short timeout is *hurried*: it waits for at most a quarter of its timeout, and then starts its group out of turn.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -25,7 +27,7 @@ use chinwag_storage::{KeyState, StoreKey};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument as _;
 
 use super::Coordinator;
@@ -39,8 +41,10 @@ use crate::key_location::KeyLocation;
 /// sixth of this time.
 const PAUSE_PER_KIB: Duration = Duration::from_micros(96);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// A write does not wait unless it has this many times the pause left.
+/// A request is hurried unless it has this many times the pause left.
 const PAUSES_IN_TIMEOUT_MIN: u32 = 16;
+/// A hurried write does not start out of turn while its key has this many holders.
+const HOLDERS_MAX: usize = 6;
 /// After a turn with this many combined writes and gets, the key is idle for a whole pause. Fewer give their share of it.
 const REQUESTS_PER_PAUSE: u32 = 8;
 /// The idle time begins at the latest this many pauses after its turn. Turns that overlap on a busy machine would split the
@@ -67,6 +71,8 @@ struct BusyKey {
     writes: Vec<WaitingPut>,
     /// `None` unless the key's latest turn is followed by an idle time.
     gets: Option<Vec<WaitingGet>>,
+    /// The number of requests that have started out of turn since the latest turn.
+    started_early: usize,
     pause: Duration,
     /// The end of the latest [`CHANGING_PERIOD`].
     changing_until: Option<Instant>,
@@ -88,7 +94,9 @@ trait WaitingRequest: Sized {
 
     fn size(&self) -> usize;
 
-    /// Returns true if one read or write can stand for this request and for `other`.
+    fn deadline(&self) -> Deadline;
+
+    /// Returns true if one read or write can stand for this request and for `other`, apart from their deadlines.
     fn is_like(&self, other: &Self) -> bool;
 }
 
@@ -121,25 +129,6 @@ impl BusyKeys {
             || self.0.lock().contains_key(&put.location.key)
     }
 
-    /// Lets a get wait for the next turn of its key. Returns its responder if the get is to start at once.
-    pub(super) fn postpone(
-        &self,
-        location: &KeyLocation,
-        options: RequestOptions,
-        responder: Responder,
-    ) -> Option<Responder> {
-        if !location.bucket.kind.is_typed() || options.trace.is_some() || options.staleness {
-            return Some(responder);
-        }
-        match self.0.lock().get_mut(&location.key) {
-            Some(BusyKey { gets: Some(gets), pause, .. }) if can_wait(&responder, *pause) => {
-                gets.push(WaitingGet { location: location.clone(), options, responder });
-                None
-            }
-            _ => Some(responder),
-        }
-    }
-
     fn hold(self: &Arc<Self>, key: &StoreKey, busy: &mut BusyKey) -> KeyHolder {
         busy.holders += 1;
         KeyHolder { keys: self.clone(), key: key.clone() }
@@ -156,10 +145,11 @@ impl BusyKey {
     /// Removes the groups of writes that start next: one for a large key, and all for a small one.
     fn take_turn(&mut self) -> Vec<(WaitingPut, Vec<WaitingPut>)> {
         let count = if self.pause < TIMER_RESOLUTION { usize::MAX } else { 1 };
-        std::iter::from_fn(|| take_group(&mut self.writes)).take(count).collect()
+        std::iter::from_fn(|| take_group(&mut self.writes, self.pause, |_| true)).take(count).collect()
     }
 
-    /// Returns the time for which the key is idle after the writes of `groups` and the waiting gets.
+    /// Returns the time for which the key is idle after the writes of `groups`, the waiting gets and the requests
+    /// that have started early.
     fn idle_time(&self, groups: &[(WaitingPut, Vec<WaitingPut>)]) -> Duration {
         let writes = match groups {
             _ if self.pause < TIMER_RESOLUTION => return Duration::ZERO,
@@ -167,7 +157,8 @@ impl BusyKey {
             [] if self.changing_until > Some(Instant::now()) => 0,
             _ => return Duration::ZERO,
         };
-        let requests = u32::try_from(writes + self.gets.as_ref().map_or(0, Vec::len)).unwrap_or(u32::MAX);
+        let requests = writes + self.gets.as_ref().map_or(0, Vec::len) + self.started_early;
+        let requests = u32::try_from(requests).unwrap_or(u32::MAX);
         self.pause * requests.min(REQUESTS_PER_PAUSE) / REQUESTS_PER_PAUSE
     }
 }
@@ -232,9 +223,13 @@ impl WaitingRequest for WaitingGet {
         1
     }
 
+    fn deadline(&self) -> Deadline {
+        self.responder.deadline()
+    }
+
     fn is_like(&self, other: &Self) -> bool {
         let kind = |Self { options, .. }: &Self| (options.consistency, options.strict);
-        kind(self) == kind(other) && have_similar_deadlines(&self.responder, &other.responder)
+        kind(self) == kind(other)
     }
 }
 
@@ -246,14 +241,15 @@ impl WaitingRequest for WaitingPut {
         operations(&self.put).iter().map(|operation| operation.name_count().max(1)).sum()
     }
 
+    fn deadline(&self) -> Deadline {
+        self.responder.deadline()
+    }
+
     fn is_like(&self, other: &Self) -> bool {
         let kind = |Self { put, responder }: &Self| {
             (put.request.options.consistency, put.request.options.strict, responder.forwarder())
         };
-        can_combine(&self.put)
-            && can_combine(&other.put)
-            && kind(self) == kind(other)
-            && have_similar_deadlines(&self.responder, &other.responder)
+        can_combine(&self.put) && can_combine(&other.put) && kind(self) == kind(other)
     }
 }
 
@@ -261,16 +257,22 @@ fn pause_of(state: &KeyState) -> Duration {
     PAUSE_PER_KIB.saturating_mul(u32::try_from(state.weight() >> 10).unwrap_or(u32::MAX)).min(PAUSE_MAX)
 }
 
-/// Returns true if a request has enough time left to wait for `pause`.
-fn can_wait(responder: &Responder, pause: Duration) -> bool {
-    let deadline = responder.deadline();
-    deadline.remaining() >= pause * PAUSES_IN_TIMEOUT_MIN && Instant::now() < deadline.latest_start()
+/// Returns true if a request has too little time left to wait for the turns of a key with that `pause`.
+fn is_hurried(deadline: Deadline, pause: Duration) -> bool {
+    deadline.remaining() < pause * PAUSES_IN_TIMEOUT_MIN
 }
 
-/// Returns true if neither request loses more than 1/32 of its time under the deadline of the other.
-fn have_similar_deadlines(one: &Responder, other: &Responder) -> bool {
-    let [one, other] = [one, other].map(|responder| responder.deadline().remaining());
-    one.abs_diff(other) <= one.min(other) / 32
+/// Returns true if the time in which a request may start has passed.
+fn is_late(deadline: Deadline) -> bool {
+    Instant::now() >= deadline.latest_start()
+}
+
+/// Returns true if neither request loses much time under the deadline of the other: at most 1/32 of its time, or at most
+/// a quarter if it would lose as much by waiting for another `pause`.
+fn have_similar_deadlines(one: Deadline, other: Deadline, pause: Duration) -> bool {
+    let [one, other] = [one, other].map(Deadline::remaining);
+    let longer = one.max(other);
+    one.abs_diff(other) <= pause.clamp(longer / 32, longer / 4)
 }
 
 fn operations(put: &ValidatedPut) -> &[TypedOp] {
@@ -306,14 +308,79 @@ impl Coordinator {
         let key = &write.put.location.key;
         let busy = keys.entry(key.clone()).or_default();
         let gains_nothing = busy.pause < TIMER_RESOLUTION && !busy.has_turns && !can_combine(&write.put);
-        if busy.holders == 0 || gains_nothing || !can_wait(&write.responder, busy.pause) {
+        if busy.holders == 0 || gains_nothing || is_late(write.deadline()) {
             let holder = self.busy_keys.hold(key, busy);
             drop(keys);
             return self.start_combined(write, Vec::new(), holder);
         }
-        let key = key.clone();
+        let (key, deadline, pause) = (key.clone(), write.deadline(), busy.pause);
         busy.writes.push(write);
         self.ensure_turns(keys, &key, Duration::ZERO);
+        self.limit_wait(&key, deadline, pause);
+    }
+
+    /// Lets a get wait for the next turn of its key. Returns its responder if the get is to start at once.
+    pub(super) fn postpone(
+        &self,
+        location: &KeyLocation,
+        options: RequestOptions,
+        responder: Responder,
+    ) -> Option<Responder> {
+        if !location.bucket.kind.is_typed() || options.trace.is_some() || options.staleness {
+            return Some(responder);
+        }
+        let deadline = responder.deadline();
+        let pause = match self.busy_keys.0.lock().get_mut(&location.key) {
+            Some(BusyKey { gets: Some(gets), pause, .. }) if !is_late(deadline) => {
+                gets.push(WaitingGet { location: location.clone(), options, responder });
+                *pause
+            }
+            _ => return Some(responder),
+        };
+        self.limit_wait(&location.key, deadline, pause);
+        None
+    }
+
+    /// Ensures that a waiting request starts or is rejected in time, even if it is hurried.
+    fn limit_wait(&self, key: &StoreKey, deadline: Deadline, pause: Duration) {
+        if !is_hurried(deadline, pause) {
+            return;
+        }
+        let key = key.clone();
+        self.spawn(async move |this| {
+            for instant in [deadline.latest_start_under_load(), deadline.latest_start()] {
+                sleep_until(instant).await;
+                this.start_hurried(&key);
+            }
+        });
+    }
+
+    /// Starts the groups of the hurried requests of `key` that have waited for a quarter of their timeout.
+    fn start_hurried(&self, key: &StoreKey) {
+        let held =
+            self.busy_keys.0.lock().get_mut(key).map(|busy| (self.busy_keys.hold(key, busy), busy.pause));
+        let Some((holder, pause)) = held else { return };
+        let is_due =
+            |deadline| is_hurried(deadline, pause) && Instant::now() >= deadline.latest_start_under_load();
+        while let Some((first, others)) = holder.with(|busy| take_group(busy.gets.as_mut()?, pause, is_due)) {
+            holder.with(|busy| busy.started_early += 1 + others.len());
+            self.start_shared(first, others, holder.duplicate());
+        }
+        self.reject_late_writes(&holder);
+        while holder.with(|busy| busy.holders < HOLDERS_MAX)
+            && let Some((first, others)) = holder.with(|busy| take_group(&mut busy.writes, pause, is_due))
+        {
+            holder.with(|busy| busy.started_early += 1 + others.len());
+            self.start_combined(first, others, holder.duplicate());
+        }
+    }
+
+    /// Runs `task` until it ends or the node stops.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, task: impl FnOnce(Arc<Self>) -> F) {
+        let Some(this) = self.this.upgrade() else { return };
+        let (context, task) = (this.context.clone(), task(this));
+        let task = async move { context.run_until_cancelled(task).await.unwrap_or(()) };
+        self.context.tasks.spawn(task.in_current_span());
     }
 
     /// Lets the requests of a large set or hash take turns, because a get has found that its replicas differ. `state` is
@@ -341,17 +408,12 @@ impl Coordinator {
         let holder = self.busy_keys.hold(key, busy);
         // Dropping a holder takes the lock, and a node that is stopping drops the task at once.
         drop(keys);
-        let Some(this) = self.this.upgrade() else { return };
-        let task = async move {
-            this.context.run_until_cancelled(this.serve_busy_key(&holder, idle_time)).await.unwrap_or(())
-        };
-        self.context.tasks.spawn(task.in_current_span());
+        self.spawn(async move |this| this.serve_busy_key(&holder, idle_time).await);
     }
 
     /// Starts the waiting requests of a key in turns, until none is left.
     async fn serve_busy_key(&self, holder: &KeyHolder, mut idle_time: Duration) {
         loop {
-            self.release_impatient_writes(holder);
             let (pause, drained, is_in_flight) =
                 holder.with(|busy| (busy.pause, busy.drained.clone(), busy.holders > 1));
             if pause < TIMER_RESOLUTION {
@@ -365,13 +427,15 @@ impl Coordinator {
                     sleep(idle_time).await;
                 }
             }
+            self.reject_late_writes(holder);
             let (groups, gets) = holder.with(|busy| {
                 let groups = busy.take_turn();
                 idle_time = busy.idle_time(&groups);
+                busy.started_early = 0;
                 (groups, std::mem::replace(&mut busy.gets, (!idle_time.is_zero()).then(Vec::new)))
             });
             let mut gets = gets.unwrap_or_default();
-            while let Some((first, others)) = take_group(&mut gets) {
+            while let Some((first, others)) = take_group(&mut gets, pause, |_| true) {
                 self.start_shared(first, others, holder.duplicate());
             }
             for (first, others) in groups {
@@ -397,19 +461,13 @@ impl Coordinator {
         }
     }
 
-    /// Starts the writes that cannot wait for another pause, or rejects them if their time to start has passed.
-    fn release_impatient_writes(&self, holder: &KeyHolder) {
-        let impatient = holder.with(|BusyKey { writes, pause, .. }| {
-            Vec::from_iter(writes.extract_if(.., |write| !can_wait(&write.responder, *pause)))
-        });
-        for write in impatient {
-            if Instant::now() < write.responder.deadline().latest_start() {
-                self.start_combined(write, Vec::new(), holder.duplicate());
-            } else {
-                let error = ErrorResponse::overloaded("too many writes wait for this key")
-                    .with_hint("retry after a short delay, or divide the value among several keys");
-                write.responder.reject(&self.outcomes, error);
-            }
+    fn reject_late_writes(&self, holder: &KeyHolder) {
+        let late =
+            holder.with(|busy| Vec::from_iter(busy.writes.extract_if(.., |write| is_late(write.deadline()))));
+        for write in late {
+            let error = ErrorResponse::overloaded("too many writes wait for this key")
+                .with_hint("retry after a short delay, or divide the value among several keys");
+            write.responder.reject(&self.outcomes, error);
         }
     }
 
@@ -432,12 +490,18 @@ impl Coordinator {
     }
 }
 
-/// Removes the oldest of the `waiting` requests, and the others that can start in one group with it.
-fn take_group<R: WaitingRequest>(waiting: &mut Vec<R>) -> Option<(R, Vec<R>)> {
-    let first = (!waiting.is_empty()).then(|| waiting.remove(0))?;
+/// Removes the oldest of the `waiting` requests whose deadline `is_due`, and the others that can start in one group with it.
+fn take_group<R: WaitingRequest>(
+    waiting: &mut Vec<R>,
+    pause: Duration,
+    is_due: impl Fn(Deadline) -> bool,
+) -> Option<(R, Vec<R>)> {
+    let first = waiting.remove(waiting.iter().position(|request| is_due(request.deadline()))?);
     let mut size = first.size();
     let others = Vec::from_iter(waiting.extract_if(.., |other| {
-        let fits = size + other.size() <= R::GROUP_SIZE_MAX && first.is_like(other);
+        let fits = size + other.size() <= R::GROUP_SIZE_MAX
+            && first.is_like(other)
+            && have_similar_deadlines(first.deadline(), other.deadline(), pause);
         size += if fits { other.size() } else { 0 };
         fits
     }));

@@ -91,7 +91,7 @@ impl Coordinator {
         }
         let starts_now = match session {
             Some(_) => Some(responder),
-            None => self.busy_keys.postpone(&location, options, responder),
+            None => self.postpone(&location, options, responder),
         };
         if let Some(responder) = starts_now {
             self.start_get(location, view, options, responder.deadline().end(), session, responder);

@@ -257,6 +257,61 @@ async fn writers_of_a_hot_set_stay_in_one_group_if_a_write_outlasts_the_pause() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn requests_with_short_timeouts_for_a_hot_set_still_share_their_work() {
+    for timeout_ms in [200, 100, 30] {
+        let cluster = typed_cluster().await;
+        set_round_trip(&cluster, "a", "bc", 2);
+        let client = gateway_client(&cluster).with_timeout(Duration::from_millis(timeout_ms));
+        client.add_members("set", (0..1000).map(|member| member.to_string())).await.unwrap();
+        let writer = async |number: u64| {
+            sleep(Duration::from_millis(number)).await;
+            let mut dots = Vec::new();
+            for _ in 0..10 {
+                dots.push(client.apply("set", [TypedOp::AddMembers(vec!["0".into()])]).await.unwrap().dot);
+            }
+            dots
+        };
+        let reader = async |number: u64| {
+            sleep(Duration::from_millis(30 + number)).await;
+            let mut ends = Vec::new();
+            for _ in 0..3 {
+                client.get("set").await.unwrap();
+                ends.push(Instant::now());
+            }
+            ends
+        };
+        let (dots, ends) = tokio::join!(biased; join_all((0..24).map(writer)), join_all((0..16).map(reader)));
+        // On average, at least four requests share each write and each read.
+        let writes = BTreeSet::from_iter(dots.concat()).len();
+        let reads = BTreeSet::from_iter(ends.concat()).len();
+        assert!(
+            writes <= 24 * 10 / 4 && reads <= 16 * 3 / 4,
+            "{timeout_ms} ms: {writes} writes, {reads} reads"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_writes_with_short_timeouts_start_out_of_turn_and_the_others_are_rejected_in_time() {
+    let cluster = typed_cluster().await;
+    let client = gateway_client(&cluster).with_timeout(Duration::from_millis(20));
+    client.add_members("set", (0..1000).map(|member| member.to_string())).await.unwrap();
+    set_round_trip(&cluster, "a", "bc", 5);
+    let write = async |number: u64| {
+        // The other writes arrive once the first has shown the key's size.
+        sleep(Duration::from_millis(8 * number.min(1))).await;
+        let began = Instant::now();
+        // A write that also reads is not combined.
+        let result = client.apply("set", [TypedOp::AddMembers(vec!["0".into()]), TypedOp::Read]).await;
+        assert!(began.elapsed() < Duration::from_millis(20), "{:?}", began.elapsed());
+        result.err().map(|error| error.code())
+    };
+    let errors = Vec::from_iter(join_all((0..20).map(write)).await.into_iter().flatten());
+    assert!((10..18).contains(&errors.len()), "{errors:?}");
+    assert!(errors.iter().all(|&code| code == ErrorCode::Overloaded), "{errors:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn gets_of_a_hot_set_share_reads_and_see_all_acknowledged_writes() {
     for (writers_node, writers, read_repair) in [
         ("a", 16, ReadRepair::Background),
