@@ -30,11 +30,11 @@ async fn outlast_bound(start: Instant) {
 #[tokio::test]
 async fn paused_replica_does_not_answer_with_its_old_proof() {
     let cluster = warm_cluster().await;
-    cluster.signal("c", "STOP");
+    cluster.pause("c");
     cluster.run("a", &["put", "price", "12", "--strict"]).await.text();
     outlast_bound(Instant::now()).await;
     for peer in ["a", "b"] {
-        cluster.signal(peer, "STOP");
+        cluster.pause(peer);
     }
     cluster.signal("c", "CONT");
     cluster.run("c", &BOUNDED_GET).await.assert_failed(2, &["cannot guarantee a staleness of at most 1s"]);

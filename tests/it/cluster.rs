@@ -229,6 +229,11 @@ impl TestCluster {
         self.nodes[name].process.as_ref().expect("the member runs").signal(signal);
     }
 
+    /// Stops all threads of a node until it gets the signal `CONT`.
+    pub(crate) fn pause(&self, name: &str) {
+        self.nodes[name].process.as_ref().expect("the member runs").pause();
+    }
+
     /// Waits for a node to exit by itself. Returns its exit status and its log.
     pub(crate) async fn wait_for_exit(&mut self, name: &str) -> (ExitStatus, String) {
         let status = self.process(name).wait(WAIT_TIMEOUT).await;

@@ -6,6 +6,7 @@ use std::panic::Location;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, WaitOptions, waitpid};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -68,6 +69,13 @@ impl Process {
             Command::new("sh").args(["-c", &kill]).status().is_ok_and(|it| it.success()),
             "{kill} failed"
         );
+    }
+
+    /// Sends SIGSTOP, and waits until all threads have stopped. On a busy machine, they run for a while after the signal.
+    pub(crate) fn pause(&self) {
+        self.signal("STOP");
+        let (_, status) = waitpid(Some(Pid::from_child(&self.0)), WaitOptions::UNTRACED).unwrap().unwrap();
+        assert!(status.stopped(), "{status:?}");
     }
 
     /// Returns the exit status, if the process has exited.

@@ -113,8 +113,8 @@ async fn command_is_killed_when_its_lease_cannot_be_renewed() {
     let lock = ["register", "lock", "job", "--bucket", "config", "--lease", "2s", "--", "sh", "-c", &script];
     let stopping = async {
         wait_until("the command runs", async || satisfied(running.exists(), "no file")).await;
-        cluster.signal("b", "STOP");
-        cluster.signal("c", "STOP");
+        cluster.pause("b");
+        cluster.pause("c");
     };
     tokio::join!(cluster.run("a", &lock), stopping).0.assert_failed(3, &["the lock was lost"]);
 }

@@ -16,7 +16,7 @@ async fn local_levels_work_while_the_other_zone_is_paused() {
     assert_eq!(cluster.run("a", &get_in("west")).await.text(), "v");
     cluster.run("a", &get_in("north")).await.assert_failed(2, &["no node in zone north"]);
 
-    cluster.signal("b", "STOP");
+    cluster.pause("b");
     let url = format!("{}/v1/buckets/default/keys/near?consistency=local_quorum", cluster.url("a"));
     http_client().put(&url).body("sunrise").send().await.unwrap().error_for_status().unwrap();
     assert_eq!(fetch(&url.replace("/keys/", "/raw/")).await, "sunrise");
