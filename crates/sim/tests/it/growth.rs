@@ -81,6 +81,7 @@ async fn with_full_disk(partitions: u32, keys: usize) -> (RestartableCluster, Ar
     (cluster, disk)
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn full_node_hands_off_partitions_and_the_others_wait_until_it_has_space() {
     let play = || {

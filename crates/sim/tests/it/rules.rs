@@ -150,6 +150,7 @@ fn a_sloppy_write_during_a_move_needs_an_old_replica() {
 }
 
 /// The departing replica `a` and two fallbacks are cut off just before the reads switch to the new replicas.
+#[cfg(feature = "long")]
 #[test]
 fn a_sloppy_write_during_a_move_needs_a_new_replica() {
     assert_rules_needed(&[SafetyRule::WriteToNewReplica], async |cluster| {

@@ -136,6 +136,7 @@ async fn increment_concurrently(cluster: &Cluster, key: &'static str) -> (Vec<Op
     (results, successes / began.elapsed().as_secs_f64())
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn lists_work_at_version_0_4_and_no_longer_compete_once_the_version_is_raised() {
     let mut cluster = Cluster::start(V0_4, |_| ()).await;

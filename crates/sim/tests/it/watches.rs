@@ -196,6 +196,7 @@ async fn device_receives_only_its_changes_after_other_writes_an_outage_and_a_joi
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn device_receives_only_its_changes_after_the_replication_factor_has_risen() {
     let mut cluster = start(&["a", "b", "c", "d", "e"], without_repair).await;
@@ -248,6 +249,7 @@ async fn device_catches_up_beside_a_replica_that_is_too_slow_for_a_comparison() 
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn devices_catch_up_although_the_configuration_changes_during_every_comparison() {
     let mut cluster = start(&["a", "b", "c"], |_| ()).await;

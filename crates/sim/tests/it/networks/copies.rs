@@ -158,6 +158,7 @@ async fn copy_that_advertises_the_address_of_its_original_is_refused() {
     hosts.assert_untouched("abc").await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn copied_cluster_is_refused_when_it_meets_the_original_whichever_started_last() {
     // An older copy cannot tell that it is the copy, so it keeps running without contact to the original.
@@ -189,6 +190,7 @@ async fn copied_cluster_is_refused_again_after_a_restart() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn original_keeps_running_if_one_of_its_seeds_leads_to_an_older_or_a_newer_copy() {
     for is_copy_older in [false, true] {
@@ -274,6 +276,7 @@ async fn copy_at_the_address_of_a_crashed_member_stops_no_original() {
     hosts.assert_untouched("ab").await;
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn exactly_one_process_stops_when_a_copy_meets_an_original_that_was_unreachable() {
     // An original that has kept a peer wins.

@@ -73,6 +73,7 @@ async fn increment_for_a_while(
     outcomes
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn clients_that_resend_at_once_neither_lower_the_successes_nor_multiply_the_rejections() {
     let mut cluster = typed_cluster().await;
@@ -162,6 +163,7 @@ async fn requests_that_wait_for_a_peer_are_no_backlog() {
     tokio::select! { biased; () = others => {}, result = waiting => panic!("{:?}", result.err()) }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn waiting_watches_count_against_the_memory_of_their_own_connection() {
     let mut cluster = typed_cluster().await;
@@ -256,6 +258,7 @@ async fn writers_of_a_hot_set_stay_in_one_group_if_a_write_outlasts_the_pause() 
     assert!(writes.len() <= 12, "{}", writes.len());
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn requests_with_short_timeouts_for_a_hot_set_still_share_their_work() {
     for timeout_ms in [200, 100, 30] {
@@ -311,6 +314,7 @@ async fn few_writes_with_short_timeouts_start_out_of_turn_and_the_others_are_rej
     assert!(errors.iter().all(|&code| code == ErrorCode::Overloaded), "{errors:?}");
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn gets_of_a_hot_set_share_reads_and_see_all_acknowledged_writes() {
     for (writers_node, writers, read_repair) in [
@@ -399,6 +403,7 @@ async fn small_write_does_not_pass_the_waiting_writes_of_its_key() {
     assert_eq!(client.get("key").await.unwrap().value_bytes(), 1);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn forwarded_writes_that_overloaded_primaries_reject_have_a_known_outcome() {
     let mut cluster = RestartableCluster::start(&["a", "b", "c", "d"], configure).await;

@@ -141,6 +141,7 @@ async fn restarted_node_works_after_the_correction_and_keeps_its_generation() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn first_node_and_joining_node_work_after_the_correction() {
     let [behind, ahead] = ERRORS;
@@ -158,6 +159,7 @@ async fn first_node_and_joining_node_work_after_the_correction() {
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn cluster_that_started_with_all_clocks_wrong_works_after_the_correction() {
     // Only a clock that is later than 1970 advances.

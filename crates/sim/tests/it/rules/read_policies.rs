@@ -61,6 +61,7 @@ async fn get_reaches_and_repairs_the_distant_replica_only_if_it_is_sent_to_all()
     }
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn silent_replica_costs_the_retry_delay_and_the_round_trip_to_the_next_one() {
     let cluster = ScriptedCluster::new(false).await;

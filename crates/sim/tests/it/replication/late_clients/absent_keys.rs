@@ -34,6 +34,7 @@ async fn new_key_and_its_reads_do_not_grow_with_restarts() {
     assert_eq!([written, read].map(|context| context.to_string().len()), [one_actor; 2]);
 }
 
+#[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
 async fn new_key_covers_the_purged_delete_that_its_client_has_seen() {
     // a has purged the delete, b still stores it, and c has lost its disk.
