@@ -46,7 +46,9 @@ export class Simulator {
 
   private async call(message: object) {
     this.child.stdin.write(`${JSON.stringify(message)}\n`);
-    return resultOf(JSON.parse((await this.replies.next()).value));
+    const reply = await this.replies.next();
+    if (reply.done) throw new Error("the simulator has exited");
+    return resultOf(JSON.parse(reply.value));
   }
 }
 
