@@ -257,6 +257,26 @@ impl Node {
         self.service.store.tombstones()
     }
 
+    /// Returns the number of deleted or expiring keys whose context includes a version that this node has not seen. Once
+    /// the replicas agree, that version is lost, and the key is never purged. Reads every record.
+    ///
+    /// # Errors
+    /// Returns [`ReadError`] if a record cannot be read.
+    pub fn unpurgeable_tombstones(&self) -> Result<u64, ReadError> {
+        let store = &self.service.store;
+        let (mut count, mut after) = (0, None);
+        loop {
+            let page = store.scan(after.as_ref(), usize::MAX)?;
+            for (key, state) in page.states.iter().filter(|(_, state)| state.dead_since_ms().is_some()) {
+                count += u64::from(!store.clock(store.group_of(key)).includes(state.context()));
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(count);
+            }
+        }
+    }
+
     /// Returns the partitions whose Merkle trees do not match the stored records. The result is empty unless
     /// something is broken. Reads every record.
     ///

@@ -222,7 +222,11 @@ async fn run(
     }
     // A version that was lost with its only disk keeps later tombstones from being purged.
     if !state.plan.can_lose_a_replica() {
-        wait_for(cluster, unreclaimed_space).await?;
+        if let Err(violation) = wait_for(cluster, unreclaimed_space).await
+            && !(state.plan.can_lose_unsynced_writes() && has_only_unpurgeable_tombstones(cluster))
+        {
+            return Err(violation);
+        }
         Box::pin(purges::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
         wait_for(cluster, unfinished_recovery).await?;
     }
@@ -336,6 +340,14 @@ fn unfinished_recovery(cluster: &Cluster) -> Option<String> {
 fn unreclaimed_space(cluster: &Cluster) -> Option<String> {
     let (node, keys) = cluster.tombstones().into_iter().find(|&(_, keys)| keys > 0)?;
     Some(format!("{node} still stores {keys} deleted or expired keys"))
+}
+
+/// Returns true if each remaining tombstone is kept for a lost version, such as one that a node had neither synced nor sent.
+fn has_only_unpurgeable_tombstones(cluster: &Cluster) -> bool {
+    cluster
+        .nodes()
+        .running()
+        .all(|(_, node)| node.unpurgeable_tombstones().is_ok_and(|count| count >= node.tombstones()))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@
 //!
 //! Requiring the *whole* context is stricter than necessary, because coordinators round contexts up over the
 //! dots of other keys. Complete exchanges close the gaps in replica clocks, so rounding only delays a purge,
-//! with one exception. A version that reached no other replica before its only disk was lost leaves a dot
+//! with one exception. A version that reached no other replica before its only copy was lost leaves a dot
 //! that no clock will ever contain, and deleted keys whose contexts include that dot keep their tombstones.
 //! That is the safe choice, because a hint or a backup may still hold the version. Such a record is still
 //! removed if a replica that has seen more has purged it.

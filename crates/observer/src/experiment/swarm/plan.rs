@@ -271,6 +271,10 @@ impl SwarmPlan {
         self.faults.iter().any(|fault| fault.loses_a_replica())
     }
 
+    pub(super) fn can_lose_unsynced_writes(&self) -> bool {
+        self.has(SwarmFault::PowerLoss) || self.has(SwarmFault::IoErrors)
+    }
+
     /// True if a strict read finds every strict write. A replica that was rolled back may not notice its loss.
     pub(super) fn has_overlapping_quorums(&self) -> bool {
         !self.has(SwarmFault::Rollback)
