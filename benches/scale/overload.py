@@ -284,6 +284,8 @@ def short_timeouts(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("HTTP: failed requests with 5 s, to all", patient.total() - patient["ok"], patient.total(), "", None)
     report("HTTP: unknown outcomes, to started writes", both["unknown"], both["unknown"] + both["ok"], "", 0.05)
 
+    # Nodes of 0.4.0 may still be overloaded by the HTTP requests.
+    cluster = ScaleCluster(options.binary, cleanup)
     with limited_cpu(cluster, 0.1), ThreadPoolExecutor() as pool:
         alone_rate = bench(cluster, "--clients 600")["per_second"]
         flood = pool.submit(bench, cluster, "--clients 6000 --timeout 300ms", SECONDS + 2)
