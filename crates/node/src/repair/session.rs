@@ -16,6 +16,7 @@ use chinwag_storage::{
 
 use super::exchange::{ExchangeContext, ExchangeError, ExchangeOutcome, ExchangeRole};
 use super::log::RepairLogPosition;
+use super::page;
 use super::stream::ExchangeStream;
 use crate::background::{KEYS_PER_PAGE, KEYS_PER_STEP};
 use crate::cluster::RpcError;
@@ -148,6 +149,11 @@ impl<'a> ExchangeSession<'a> {
     /// Sends `states`. Returns their length in bytes, without the large ones, which are [announced](super::large_values)
     /// first.
     async fn send_page(&mut self, states: Vec<(StoreKey, StateBytes)>) -> Result<usize, ExchangeError> {
+        // Hundreds of small exchanges run at once, so none may keep a large page while it waits for the worker or the peer.
+        if page::weight(states.iter().map(|(key, state)| (key, state))) as u64 > self.stream.bytes_max {
+            drop(states);
+            return self.stream.fail_as_too_large().await;
+        }
         self.outcome.sent += states.len() as u64;
         let seen = if self.role.omits_values { self.state_exchange.seen_by_peer() } else { Arc::default() };
         let (small, large) = self.shared.pack_small(&mut self.stream, states, seen).await?;

@@ -90,11 +90,16 @@ impl<'a> ExchangeStream<'a> {
             return Err(ExchangeError::TooLong(body.len()));
         }
         if self.bytes + body.len() as u64 > self.bytes_max {
-            self.write(&ExchangeFrame::TooLarge, codec::encode(&ExchangeFrame::TooLarge)).await?;
-            return Err(ExchangeError::TooLarge);
+            return self.fail_as_too_large().await;
         }
         self.wait_for(self.bandwidth.acquire(body.len())).await?;
         self.write(frame, body).await
+    }
+
+    /// Ends the exchange on both sides, because it needs more than [`bytes_max`](Self::bytes_max). Always returns an error.
+    pub(super) async fn fail_as_too_large<T>(&mut self) -> Result<T, ExchangeError> {
+        self.write(&ExchangeFrame::TooLarge, codec::encode(&ExchangeFrame::TooLarge)).await?;
+        Err(ExchangeError::TooLarge)
     }
 
     /// Awaits `event`, and keeps the peer from timing out meanwhile.

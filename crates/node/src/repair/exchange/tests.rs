@@ -75,7 +75,15 @@ fn frames_of(queue: FrameQueue) -> InboundFrames {
 
 /// Runs one exchange without a cutoff, initiated by `a`.
 async fn run_exchange(a: &ExchangeContext, b: &ExchangeContext) -> Result<ExchangeOutcome, ExchangeError> {
-    let opening = a.prepare(GROUP, Cutoff::NONE, ExchangeSize::Large).await?;
+    run_exchange_of(ExchangeSize::Large, a, b).await
+}
+
+async fn run_exchange_of(
+    size: ExchangeSize,
+    a: &ExchangeContext,
+    b: &ExchangeContext,
+) -> Result<ExchangeOutcome, ExchangeError> {
+    let opening = a.prepare(GROUP, Cutoff::NONE, size).await?;
     let message = opening.opening_frame(EpochTag::default());
     let (to_b, from_a) = frame_queue();
     let (to_a, from_b) = frame_queue();
@@ -124,6 +132,17 @@ async fn equal_replicas_transfer_no_keys() {
     assert!(!run_exchange(&a, &b).await.unwrap().was_in_sync);
     assert_eq!(contents(&a), contents(&b));
     assert!(run_exchange(&b, &a).await.unwrap().was_in_sync, "either replica may initiate");
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_exchange_keeps_no_large_value_even_if_the_value_compresses_well() {
+    let [a, b] = [1, 2].map(new_replica);
+    let key = StoreKey::new(BucketId::of("default"), 0, vec![1]);
+    drop(a.store.put(&key, &DotSet::default(), Content::Value(vec![0; 1 << 20].into()), 1).unwrap());
+    let result = run_exchange_of(ExchangeSize::Small, &a, &b).await;
+    assert_matches!(result, Err(ExchangeError::TooLarge));
+    run_exchange(&a, &b).await.unwrap();
+    assert_eq!(contents(&a), contents(&b));
 }
 
 #[tokio::test(start_paused = true)]
