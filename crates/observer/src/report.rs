@@ -4,7 +4,7 @@
 use chinwag_history::invariants::InvariantViolation;
 use chinwag_history::metrics::LevelMetrics;
 use chinwag_history::text::{count_range, milliseconds};
-use maud::{Markup, Render as _, html};
+use maud::{Html, ToHtml as _, html};
 
 use crate::conditions::describe_runs;
 use crate::measures::Measure;
@@ -67,7 +67,7 @@ pub fn report(summary: &RunSummary) -> String {
         program: &summary.program,
         footer: html! { "The data is in the run's " code { "summary.json" } "." },
     };
-    page.render().into_string()
+    page.to_html().into_string()
 }
 
 fn facts(summary: &RunSummary) -> String {
@@ -87,7 +87,7 @@ fn facts(summary: &RunSummary) -> String {
     )
 }
 
-fn headline(summary: &RunSummary) -> Markup {
+fn headline(summary: &RunSummary) -> Html {
     let runs = std::slice::from_ref(summary);
     let stale = summary.stale.proportion();
     let lost = summary.results.figure(Measure::Lost).proportion();
@@ -128,7 +128,7 @@ fn violations(violations: &[InvariantViolation]) -> Option<Section> {
     Some(Section { is_warning: true, ..Section::new("Invariant violations", body) })
 }
 
-fn and_more(count: usize) -> Markup {
+fn and_more(count: usize) -> Html {
     html! {
         @if count > MAX_LISTED {
             p { "Another " (count - MAX_LISTED) " are listed in " code { "summary.json" } "." }

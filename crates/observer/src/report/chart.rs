@@ -4,7 +4,7 @@
 //! under the pointer, and buttons that export SVG and CSV. Vega-Lite cannot fit facets to a container, so
 //! small multiples are separate charts in a `<div class="pair">`.
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 /// The scripts that draw the charts, in the order in which they must run.
@@ -22,10 +22,10 @@ const LICENSES: &str = include_str!("../../vendor/LICENSES.txt");
 const LOG_RATIO: f64 = 30.0;
 
 /// Renders the elements that draw a page's charts. They belong at the end of the body.
-pub(super) fn scripts() -> Markup {
+pub(super) fn scripts() -> Html {
     html! {
-        script type="text/plain" id="licenses" { (PreEscaped(LICENSES)) }
-        @for source in SCRIPTS { script { (PreEscaped(source)) } }
+        script type="text/plain" id="licenses" { (Html::from_already_escaped_const(LICENSES)) }
+        @for source in SCRIPTS { script { (Html::from_already_escaped_const(source)) } }
     }
 }
 
@@ -40,25 +40,25 @@ pub(super) fn chart(
     columns: &[&str],
     rows: impl IntoIterator<Item = Value>,
     spec: Value,
-) -> Markup {
+) -> Html {
     let rows: Vec<Value> = rows.into_iter().collect();
     if rows.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     exportable(
         name,
         &Value::from_iter([("columns", json!(columns)), ("rows", rows.into()), ("spec", spec)]),
-        &Markup::default(),
+        &Html::default(),
     )
 }
 
 /// Wraps a chart's JSON, and its SVG if it is already drawn, in the element that `chart.js` looks for.
-pub(super) fn exportable(name: &str, chart: &Value, svg: &Markup) -> Markup {
+pub(super) fn exportable(name: &str, chart: &Value, svg: &Html) -> Html {
     // Text from a run must not be able to end the script element.
     let chart = chart.to_string().replace('<', "\\u003c").replace('>', "\\u003e");
     html! {
         div.chart role="group" aria-label=(name) {
-            script type="application/json" { (PreEscaped(chart)) }
+            script type="application/json" { (Html::from_already_escaped(chart)) }
             div.plot { (svg) }
         }
     }

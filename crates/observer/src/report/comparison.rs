@@ -1,8 +1,8 @@
 //! The comparison page: the results of several runs or treatments side by side, and their differences.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
-use super::page::{Page, Section, figure, table, typeset};
+use super::page::{Page, Section, figure, non_empty, table, typeset};
 use super::regions::regions_section;
 use super::timeline::Timeline;
 use super::{Series, distributions, over_time, phases, reproduce};
@@ -36,11 +36,11 @@ pub fn comparison_report(title: &str, comparison: &Comparison) -> String {
         program: first.map_or("chinwag", |it| &it.program),
         footer: html! { "The data is in the " code { "summary.json" } " of each run." },
     };
-    page.render().into_string()
+    page.to_html().into_string()
 }
 
 /// Renders text in which backticks enclose code.
-fn with_code_spans(text: &str) -> Markup {
+fn with_code_spans(text: &str) -> Html {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
@@ -50,7 +50,7 @@ fn with_code_spans(text: &str) -> Markup {
 
 fn group_sections(group: &ComparisonGroup) -> Vec<Section> {
     let series: Vec<Series<'_>> = group.runs.iter().flat_map(series_of).collect();
-    let over_time = Some(timelines(&group.runs, &series)).filter(|body| !body.0.is_empty());
+    let over_time = non_empty(timelines(&group.runs, &series));
     let sections = [
         Some(Section::new("Results", html! { (conclusion(group)) (results(group)) })),
         over_time.map(|body| Section::new("Over time", body)),
@@ -81,16 +81,16 @@ fn series_of(run: &ComparedRun) -> Vec<Series<'_>> {
 }
 
 /// Returns the header of each run's column, which links to the run's report.
-fn headers(runs: &[ComparedRun]) -> Vec<Markup> {
+fn headers(runs: &[ComparedRun]) -> Vec<Html> {
     let header = |run: &ComparedRun| match &run.link {
         Some(link) => html! { a href=(link) { (run.label) } },
-        None => run.label.render(),
+        None => run.label.to_html(),
     };
     runs.iter().map(header).collect()
 }
 
 /// Renders the trade-off between the treatments of one experiment, or else the results of the tests.
-fn conclusion(group @ ComparisonGroup { runs, .. }: &ComparisonGroup) -> Markup {
+fn conclusion(group @ ComparisonGroup { runs, .. }: &ComparisonGroup) -> Html {
     let treatments: Option<Vec<RunSummary>> =
         runs.iter().map(|run| (run.label == run.summary.treatment).then(|| run.summary.clone())).collect();
     let text = treatments.map(|treatments| overview::conclusion(&treatments)).filter(|text| !text.is_empty());
@@ -98,7 +98,7 @@ fn conclusion(group @ ComparisonGroup { runs, .. }: &ComparisonGroup) -> Markup 
     html! { @for text in paragraphs { p.conclusion { (with_code_spans(&text)) } } }
 }
 
-fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
+fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Html {
     let summaries = Vec::from_iter(runs.iter().map(|run| run.summary.clone()));
     html! {
         @for warning in warnings { p.broken { (warning) } }
@@ -119,8 +119,8 @@ fn results(ComparisonGroup { runs, warnings, .. }: &ComparisonGroup) -> Markup {
     }
 }
 
-fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> Markup {
-    let Some(baseline) = runs.first() else { return Markup::default() };
+fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> Html {
+    let Some(baseline) = runs.first() else { return Html::default() };
     let steps = |run: &ComparedRun| {
         let events = &run.summary.events;
         events
@@ -142,13 +142,13 @@ fn timelines(runs: &[ComparedRun], series: &[Series<'_>]) -> Markup {
     }
 }
 
-fn differences(group: &ComparisonGroup) -> Markup {
+fn differences(group: &ComparisonGroup) -> Html {
     let tables = group.pairs().map(|(baseline, run, differences)| {
         let rows = differences.iter().map(|difference| {
             let [size, interval, verdict] = difference.cells().map(|cell| typeset(&cell).replace('-', "−"));
             let verdict = match difference.verdict {
                 DifferenceVerdict::Lower | DifferenceVerdict::Higher => html! { b { (verdict) } },
-                _ => verdict.render(),
+                _ => verdict.to_html(),
             };
             (difference.name(run), vec![html! { (size) small { (interval) } }, verdict])
         });
@@ -161,7 +161,7 @@ fn differences(group: &ComparisonGroup) -> Markup {
     }
 }
 
-fn settings(group: &ComparisonGroup) -> Markup {
+fn settings(group: &ComparisonGroup) -> Html {
     if group.settings.is_empty() {
         return html! { p { "The runs have the same settings." } };
     }

@@ -2,12 +2,12 @@
 
 use chinwag_history::metrics::{LatencyDistribution, LevelMetrics, OperationLatencies};
 use chinwag_history::statistics::Rate;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::Series;
 use super::chart::{chart, dashes, fitted, hoverable_line, interval_band, linear, merged, percentage};
-use super::page::{Section, titled_figure};
+use super::page::{Section, non_empty, titled_figure};
 
 /// Draws measured freshness as points, and a `model` of it as a line. `points_of` returns the time since the
 /// last write in milliseconds, the measured rate of fresh reads, and the model's fraction.
@@ -16,7 +16,7 @@ pub(super) fn freshness(
     model: &str,
     series: &[Series<'_>],
     points_of: impl Fn(&LevelMetrics) -> Vec<(f64, Rate, f64)>,
-) -> Markup {
+) -> Html {
     let columns @ [_, time, fresh, low, high, ..] = [
         "series",
         "time since the last write (ms)",
@@ -64,7 +64,7 @@ fn latency_measures(metrics: &LevelMetrics) -> [(&'static str, &OperationLatenci
 pub(super) fn latency_section(series: &[Series<'_>]) -> Option<Section> {
     let reads = titled_figure("Reads", "", percentiles("read latency", series, |latency| &latency.reads));
     let writes = titled_figure("Writes", "", percentiles("write latency", series, |latency| &latency.writes));
-    let has_charts = !reads.0.is_empty() || !writes.0.is_empty();
+    let charts = non_empty(html! { (reads) (writes) })?;
     let body = html! {
         p {
             em { "Response time" }
@@ -74,9 +74,9 @@ pub(super) fn latency_section(series: &[Series<'_>]) -> Option<Section> {
              unknown outcome counts until its error or timeout. The shading is the 95 % confidence interval \
              for independent requests."
         }
-        div.pair { (reads) (writes) }
+        div.pair { (charts) }
     };
-    has_charts.then(|| Section::new("Latency", body))
+    Some(Section::new("Latency", body))
 }
 
 /// Draws latency by percentile, on an axis that gives each additional nine the same width.
@@ -84,7 +84,7 @@ fn percentiles(
     name: &str,
     series: &[Series<'_>],
     select: fn(&OperationLatencies) -> &LatencyDistribution,
-) -> Markup {
+) -> Html {
     let columns @ [.., latency, low, high] =
         ["series", "measure", "percentile", "latency (ms)", "low (ms)", "high (ms)"];
     let measures = || {

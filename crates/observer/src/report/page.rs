@@ -1,8 +1,8 @@
 //! HTML building blocks that all reports share: the document with its style sheet, sections, figures and
-//! tables. A `String` is always plain text, which `maud` escapes. Only [`Markup`] holds HTML.
+//! tables. A `String` is always plain text, which `maud` escapes. Only [`Html`] holds HTML.
 
 use chinwag_protocol::THEME_CSS;
-use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
+use maud::{DOCTYPE, Html, Output, ToHtml, html};
 
 use super::chart::scripts;
 
@@ -19,16 +19,16 @@ pub(super) struct Page<'a> {
     /// The line below the title.
     pub(super) facts: String,
     /// The main result, which precedes the sections and is not listed in the table of contents.
-    pub(super) headline: Option<Markup>,
+    pub(super) headline: Option<Html>,
     pub(super) sections: Vec<Section>,
     /// The program that writes the page, with its version.
     pub(super) program: &'a str,
-    pub(super) footer: Markup,
+    pub(super) footer: Html,
 }
 
-impl Render for Page<'_> {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for Page<'_> {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
             (DOCTYPE)
             html lang="en" {
                 head {
@@ -36,7 +36,7 @@ impl Render for Page<'_> {
                     meta name="viewport" content="width=device-width, initial-scale=1";
                     meta http-equiv="Content-Security-Policy" content=(POLICY);
                     title { (self.title) ": " (self.kind.to_lowercase()) }
-                    style { (PreEscaped(THEME_CSS)) (PreEscaped(STYLE)) }
+                    style { @for sheet in [THEME_CSS, STYLE] { (Html::from_already_escaped_const(sheet)) } }
                 }
                 body {
                     header { p.brand { "chinwag " span { (self.kind.to_lowercase()) } } }
@@ -58,20 +58,20 @@ impl Render for Page<'_> {
                     (scripts())
                 }
             }
-        }
+        });
     }
 }
 
 /// A part of a page that has a heading and an entry in the table of contents.
 pub(super) struct Section {
     pub(super) title: String,
-    pub(super) body: Markup,
+    pub(super) body: Html,
     /// Whether the section is highlighted because it reports a problem.
     pub(super) is_warning: bool,
 }
 
 impl Section {
-    pub(super) fn new(title: &str, body: Markup) -> Self {
+    pub(super) fn new(title: &str, body: Html) -> Self {
         Self { title: title.to_owned(), body, is_warning: false }
     }
 
@@ -81,33 +81,38 @@ impl Section {
     }
 }
 
-impl Render for Section {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for Section {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
             section.card.broken[self.is_warning] {
                 h2 id=(self.id()) { (self.title) }
                 (self.body)
             }
-        }
+        });
     }
 }
 
+/// Returns `html`, or `None` if it is empty.
+pub(super) fn non_empty(html: Html) -> Option<Html> {
+    Some(html.into_string()).filter(|text| !text.is_empty()).map(Html::from_already_escaped)
+}
+
 /// Renders a figure with its caption above it, or nothing if there is no content.
-pub(super) fn figure(caption: impl Render, content: Markup) -> Markup {
-    html! { @if !content.0.is_empty() { figure { figcaption { (caption) } (content) } } }
+pub(super) fn figure(caption: impl ToHtml, content: Html) -> Html {
+    html! { @if let Some(content) = non_empty(content) { figure { figcaption { (caption) } (content) } } }
 }
 
 /// Renders a figure whose caption begins with `subject` in bold type, and continues with `rest`.
-pub(super) fn titled_figure(subject: &str, rest: &str, content: Markup) -> Markup {
+pub(super) fn titled_figure(subject: &str, rest: &str, content: Html) -> Html {
     figure(html! { b { (subject) } (rest) }, content)
 }
 
 /// Renders a table whose first column names the rows, under the header `first_header`.
 pub(super) fn table(
     first_header: &str,
-    headers: &[impl Render],
-    rows: impl IntoIterator<Item = (impl Render, Vec<impl Render>)>,
-) -> Markup {
+    headers: &[impl ToHtml],
+    rows: impl IntoIterator<Item = (impl ToHtml, Vec<impl ToHtml>)>,
+) -> Html {
     html! {
         div.scroll {
             table {

@@ -1,6 +1,6 @@
 //! The opening of every report: a chart that compares the phases, and the table of the main figures.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use serde_json::json;
 
 use super::chart::{categories, chart, linear, menu, merged, percentage};
@@ -16,11 +16,11 @@ const CHARTED: [Measure; 5] =
 const BAR_HEIGHT: usize = 14;
 
 /// Draws a bar with an error bar for each phase of each configuration. Draws nothing if all rates are zero.
-pub(super) fn phase_chart(configurations: &[(&str, &ResultTable)]) -> Markup {
+pub(super) fn phase_chart(configurations: &[(&str, &ResultTable)]) -> Html {
     let tables = || configurations.iter().map(|&(_, table)| table);
     let measures =
         Vec::from_iter(CHARTED.into_iter().filter(|&it| tables().any(|table| table.figure(it).has_hits())));
-    let Some(first) = measures.first() else { return Markup::default() };
+    let Some(first) = measures.first() else { return Html::default() };
     let phases = ResultTable::shared_phases(tables());
     let periods = Vec::from_iter(phases.iter().map(Phase::label).chain(["whole run".to_owned()]));
     let mut rows = Vec::new();
@@ -64,7 +64,7 @@ pub(super) fn phase_chart(configurations: &[(&str, &ResultTable)]) -> Markup {
 }
 
 /// Renders the main figures, with one of `headers` for each configuration.
-pub(super) fn results_table(headers: &[impl Render], results: &SideBySide<'_>) -> Markup {
+pub(super) fn results_table(headers: &[impl ToHtml], results: &SideBySide<'_>) -> Html {
     let rows = results.rows(Detail::Full).into_iter().map(|(name, cells)| {
         (name.replace("  ", "\u{2003}"), cells.iter().map(|cell| typeset(cell)).collect())
     });

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use chinwag_history::explain::{ReplicaTimeline, StaleReadExplanation};
 use chinwag_history::history::ReplicaSpan;
 use chinwag_history::metrics::millis;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use super::chart::{exportable, round_up};
@@ -66,7 +66,7 @@ fn spans(read: &StaleReadExplanation) -> Value {
     json!({ "columns": columns, "rows": rows.flatten().collect::<Value>() })
 }
 
-fn caption(read: &StaleReadExplanation) -> Markup {
+fn caption(read: &StaleReadExplanation) -> Html {
     html! {
         strong { "get " (read.read.id) } " of key " code { (read.key) } " at " code { (read.read.level) }
         " missed " (read.write.kind) " " (read.write.id)
@@ -76,7 +76,7 @@ fn caption(read: &StaleReadExplanation) -> Markup {
     }
 }
 
-fn legend(read: &StaleReadExplanation) -> Markup {
+fn legend(read: &StaleReadExplanation) -> Html {
     let write = format!("{} {}", read.write.kind, read.write.id);
     html! {
         ul.legend {
@@ -99,10 +99,10 @@ struct Diagram<'a> {
     right: f64,
     /// The points of a piecewise linear mapping from times to positions between 0 and 1.
     scale: Vec<(f64, f64)>,
-    shapes: Vec<Markup>,
+    shapes: Vec<Html>,
 }
 
-fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> Markup {
+fn draw(read: &StaleReadExplanation, width: f64, class: &str) -> Html {
     let coordinators = [&*read.write.coordinator, &*read.read.coordinator];
     let nodes: BTreeSet<&str> = read.replicas.iter().map(|it| &*it.name).chain(coordinators).collect();
     let nodes: Vec<&str> = nodes.into_iter().collect();

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, Render as _, html};
+use maud::{Html, ToHtml as _, html};
 use serde_json::{Value, json};
 
 use super::chart::{self, categories, chart, fitted, merged, percentage};
@@ -87,11 +87,11 @@ pub fn sweep_report(summary: &SweepSummary<'_>, info: SweepInfo<'_>) -> String {
             "All figures are in " code { "results.csv" } ", in the same directory."
         },
     };
-    page.render().into_string()
+    page.to_html().into_string()
 }
 
 /// Renders one collapsible panel for each condition.
-fn panels(summary: &SweepSummary<'_>) -> Markup {
+fn panels(summary: &SweepSummary<'_>) -> Html {
     html! {
         @for (index, condition) in summary.conditions.iter().enumerate() {
             @if condition.name.is_empty() {
@@ -115,7 +115,7 @@ fn trade_off(summary: &SweepSummary<'_>) -> Section {
     Section::new("Staleness and latency", body)
 }
 
-fn pareto_chart(summary: &SweepSummary<'_>) -> Markup {
+fn pareto_chart(summary: &SweepSummary<'_>) -> Html {
     const STATUSES: [&str; 2] = ["Pareto-optimal", "other"];
     let points = || {
         summary
@@ -339,7 +339,7 @@ fn curves(summary: &SweepSummary<'_>, axis: usize) -> Option<Section> {
     Some(Section::new(&format!("Effect of {name}"), body))
 }
 
-fn results(summary: &SweepSummary<'_>, condition: &SweepCondition<'_>) -> Markup {
+fn results(summary: &SweepSummary<'_>, condition: &SweepCondition<'_>) -> Html {
     let mut tables = summary.tables(condition);
     let (headings, rows) = &mut tables[0];
     headings.push("change in stale reads (pp)".to_owned());

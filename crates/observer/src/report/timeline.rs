@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use chinwag_history::metrics::TimelineBucket;
 use chinwag_history::statistics::Proportion;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use super::Series;
@@ -36,7 +36,7 @@ impl Timeline {
     }
 
     /// Renders the figures of stale reads and failed requests.
-    pub(super) fn figures(&self, series: &[Series<'_>]) -> Markup {
+    pub(super) fn figures(&self, series: &[Series<'_>]) -> Html {
         let figures = [
             (
                 "Stale reads",
@@ -52,9 +52,9 @@ impl Timeline {
         html! { @for (subject, rest, chart) in figures { (titled_figure(subject, rest, chart)) } }
     }
 
-    fn rates(&self, name: &str, series: &[Series<'_>], rate_of: fn(&TimelineBucket) -> Proportion) -> Markup {
+    fn rates(&self, name: &str, series: &[Series<'_>], rate_of: fn(&TimelineBucket) -> Proportion) -> Html {
         if buckets(series).all(|(.., bucket)| rate_of(bucket).count == 0) {
-            return Markup::default();
+            return Html::default();
         }
         let column = format!("{name} (%)");
         let rows = buckets(series).map(|(name, time, bucket)| {
@@ -73,7 +73,7 @@ impl Timeline {
 
     /// Draws the share of divergent keys, with a tick for each anti-entropy exchange that changed data. The
     /// time axis extends to the last sample.
-    pub(super) fn divergence(mut self, summary: &RunSummary) -> Markup {
+    pub(super) fn divergence(mut self, summary: &RunSummary) -> Html {
         const COLUMN: &str = "divergent keys (%)";
         let names = ["divergent keys", "anti-entropy repair"];
         let divergence = &summary.divergence;
