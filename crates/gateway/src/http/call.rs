@@ -23,10 +23,11 @@ use hyper::http::HeaderName;
 use hyper::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
+use parking_lot::Mutex;
 use percent_encoding::{percent_decode, percent_decode_str};
 use tokio::time::{sleep, timeout};
 
-use super::memory::reserve;
+use super::memory::{reserve, reserve_for_head, reserve_for_watch};
 use super::parameters::{Parameter, ParameterLocation};
 use super::problem::{Code, Problem};
 use crate::shared::backlog::InputAge;
@@ -83,6 +84,8 @@ pub(crate) struct ApiCall {
     pub(crate) principal: Principal,
     age: InputAge,
     head: Arc<Parts>,
+    /// The charge for a large head, which all clones share.
+    head_memory: Option<Arc<Mutex<MemoryCharge>>>,
     /// Empty unless the route takes a body.
     pub(crate) body: Bytes,
     pub(crate) memory: MemoryAccount,
@@ -104,7 +107,9 @@ impl ApiCall {
         } else {
             Self::authenticate(&gateway, remote, &head)?
         };
-        let call = Self { gateway, principal, age, head: head.into(), body: Bytes::new(), memory };
+        let head_memory = reserve_for_head(&memory, &head)?.map(|charge| Arc::new(Mutex::new(charge)));
+        let call =
+            Self { gateway, principal, age, head: head.into(), head_memory, body: Bytes::new(), memory };
         let bucket =
             if access == Access::BucketAdmin { call.path_segment(NAME_SEGMENT) } else { call.bucket() };
         if let Some(permission) = access.permission(&bucket) {
@@ -157,9 +162,13 @@ impl ApiCall {
         })
     }
 
-    /// Returns the length of the URL's query, in bytes.
-    pub(crate) fn query_length(&self) -> usize {
-        self.head.uri.query().map_or(0, str::len)
+    /// Moves this request from the memory for requests to that for waiting watches, so that it causes no rejection of a get or put.
+    pub(crate) fn charge_as_watch(&self) -> Result<MemoryCharge, Problem> {
+        let memory = reserve_for_watch(&self.memory, &self.head)?;
+        if let Some(head_memory) = &self.head_memory {
+            head_memory.lock().set(0);
+        }
+        Ok(memory)
     }
 
     fn authenticate(gateway: &GatewayState, remote: IpAddr, head: &Parts) -> Result<Principal, Problem> {

@@ -1,6 +1,7 @@
 //! Waiting for the memory of a connection.
 
 use chinwag_protocol::memory::{MemoryAccount, MemoryCharge, WAIT_MAX};
+use hyper::http::request::Parts;
 
 use super::problem::{Code, Problem};
 
@@ -8,6 +9,12 @@ use super::problem::{Code, Problem};
 const WAITING_WATCH_BYTES: usize = 11 << 10;
 /// The number of copies of its key and its cursor that a waiting watch holds.
 const QUERY_COPIES: usize = 4;
+/// The number of copies of a request's head in memory: one as received, and one decoded.
+const HEAD_COPIES: usize = 2;
+/// The memory of a header, apart from its name and its value.
+const HEADER_OVERHEAD_BYTES: usize = 128;
+/// A head that takes at most this much memory, as that of a browser does, is not charged.
+const SMALL_HEAD_BYTES: usize = 4 << 10;
 
 /// Returns the result of `read` with its memory. A result that does not fit is dropped, and is read again once there is
 /// memory for it.
@@ -36,12 +43,28 @@ pub(crate) async fn reserve(account: &MemoryAccount, bytes: usize) -> Result<Mem
     }
 }
 
-/// Charges a waiting watch, whose URL has a query of `query_length` bytes, to its connection.
-pub(crate) fn reserve_for_watch(
+/// Returns the memory of a request's line and headers, or `None` if the head is too small to be charged.
+fn large_head_bytes(head: &Parts) -> Option<usize> {
+    let target_length = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let headers_length: usize =
+        head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    let bytes = HEAD_COPIES * (target_length + headers_length) + HEADER_OVERHEAD_BYTES * head.headers.len();
+    (bytes > SMALL_HEAD_BYTES).then_some(bytes)
+}
+
+/// Charges a large `head` to its connection. The function does not wait, because the head is already in memory.
+pub(crate) fn reserve_for_head(
     account: &MemoryAccount,
-    query_length: usize,
-) -> Result<MemoryCharge, Problem> {
-    account.try_reserve_for_watch(WAITING_WATCH_BYTES + QUERY_COPIES * query_length).ok_or_else(|| {
+    head: &Parts,
+) -> Result<Option<MemoryCharge>, Problem> {
+    large_head_bytes(head).map(|bytes| account.try_reserve(bytes).ok_or_else(no_memory)).transpose()
+}
+
+/// Charges a waiting watch, including its `head`, to its connection.
+pub(crate) fn reserve_for_watch(account: &MemoryAccount, head: &Parts) -> Result<MemoryCharge, Problem> {
+    let query_length = head.uri.query().map_or(0, str::len);
+    let bytes = WAITING_WATCH_BYTES + QUERY_COPIES * query_length + large_head_bytes(head).unwrap_or(0);
+    account.try_reserve_for_watch(bytes).ok_or_else(|| {
         Problem::new(Code::TooMuch, "this host has reached its memory limit for waiting watches").with_hint(
             "watch a prefix instead of many keys, connect to another node, or raise the node's --memory",
         )

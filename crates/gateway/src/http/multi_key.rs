@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::call::{ApiCall, HandlerResult};
 use super::keys::{DurationParameter, SESSION, TtlParameter, client_for, max_staleness, timeout};
-use super::memory::{read_within_memory, reserve_for_watch};
+use super::memory::read_within_memory;
 use super::problem::{Code, Problem};
 use super::register_change::{ChangeHeaders, DecidedChange, unsupported_header};
 use super::response::{JsonArray, json};
@@ -285,8 +285,7 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
 }
 
 async fn poll(call: &ApiCall, watch: &mut Watch, wait: Duration) -> Result<ChangesDocument, Problem> {
-    let _memory =
-        (!wait.is_zero()).then(|| reserve_for_watch(&call.memory, call.query_length())).transpose()?;
+    let _memory = (!wait.is_zero()).then(|| call.charge_as_watch()).transpose()?;
     let changes = tokio::select! {
         biased;
         denial = call.principal.invalidated() => return Err(denial.into()),

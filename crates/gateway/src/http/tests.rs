@@ -31,8 +31,8 @@ use crate::shared::state::GatewayState;
 use crate::shared::test_support::create_token;
 
 /// A fake node with the buckets `b`, `l` and `r`. Its requests time out, with these exceptions: a get of `large`
-/// succeeds, a get or put of `slow` takes 9 s, a get of `never` gets no response, a strict get fails with a hint,
-/// a get of `busy` is rejected as overloaded, and the register `down` is unavailable.
+/// succeeds, a get or put of `slow` takes 9 s, a get of `never` and a poll get no response, a strict get fails with a
+/// hint, a get of `busy` is rejected as overloaded, and the register `down` is unavailable.
 #[derive(Debug)]
 struct FakeNode;
 
@@ -56,6 +56,10 @@ impl RequestHandler for FakeNode {
                 ..GetResponse::default()
             }),
             Request::Get { key, .. } if key == "never" => {
+                tokio::spawn(async move { sender.closed().await });
+                return receiver;
+            }
+            Request::Poll(_) => {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
             }
@@ -363,6 +367,32 @@ async fn one_host_gets_at_most_two_thirds_of_the_body_memory() {
     assert!((BODIES_BYTES_MAX / 2..=BODIES_BYTES_MAX * 2 / 3).contains(&gateway.settings.memory.in_use()));
     sleep(2 * TRANSFER_TIMEOUT).await;
     assert_eq!(gateway.settings.memory.in_use(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_head_counts_against_the_memory_for_requests_or_that_for_watches_while_its_request_waits() {
+    let one_long = format!("A: {}", "a".repeat(30_000));
+    let many_short = ["A: a"; 90].join("\r\n");
+    for (headers, bytes_min) in [(one_long, 60_000), (many_short, 9000)] {
+        for (path, is_watch) in [("raw/never", false), ("watch?key=k&wait=20s", true)] {
+            let gateway = gateway(false);
+            let in_use =
+                || [&gateway.settings.memory, &gateway.settings.memory.watches()].map(MemoryPool::in_use);
+            let while_waiting = async |headers: &str| {
+                let request = format!("GET /v1/buckets/b/{path} HTTP/1.1\r\n{headers}\r\n\r\n");
+                let (stream, server_task) = connect(&gateway, 1, &request).await;
+                sleep(Duration::from_secs(1)).await;
+                let bytes = in_use();
+                drop(stream);
+                server_task.await.unwrap();
+                bytes
+            };
+            let (small, large) = (while_waiting("A: a").await, while_waiting(&headers).await);
+            let (charged, other) = (usize::from(is_watch), usize::from(!is_watch));
+            assert!(large[charged] >= small[charged] + bytes_min, "{path}: {small:?}, {large:?}");
+            assert_eq!((large[other], in_use()), (0, [0, 0]), "{path}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
