@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::{Client, OperationId};
+use chinwag_client::{Client, KeySelector, OperationId};
 use chinwag_protocol::auth::{AccessToken, Authorizer};
 use chinwag_protocol::memory::MemoryPool;
 use chinwag_protocol::wire::{
@@ -31,7 +31,7 @@ use crate::shared::state::GatewayState;
 use crate::shared::test_support::create_token;
 
 /// A fake node with the buckets `b`, `l` and `r`. Its requests time out, with these exceptions: a get of `large`
-/// succeeds, a get or put of `slow` takes 9 s, a get of `never` and a poll get no response, a strict get fails with a
+/// succeeds, a get or put of `slow` takes 9 s, a get or poll of `never` gets no response, a strict get fails with a
 /// hint, a get of `busy` is rejected as overloaded, and the register `down` is unavailable.
 #[derive(Debug)]
 struct FakeNode;
@@ -59,7 +59,7 @@ impl RequestHandler for FakeNode {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
             }
-            Request::Poll(_) => {
+            Request::Poll(poll) if poll.changes.keys == KeySelector::One("never".into()) => {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
             }
@@ -374,7 +374,7 @@ async fn large_head_counts_against_the_memory_for_requests_or_that_for_watches_w
     let one_long = format!("A: {}", "a".repeat(30_000));
     let many_short = ["A: a"; 90].join("\r\n");
     for (headers, bytes_min) in [(one_long, 60_000), (many_short, 9000)] {
-        for (path, is_watch) in [("raw/never", false), ("watch?key=k&wait=20s", true)] {
+        for (path, is_watch) in [("raw/never", false), ("watch?key=never&wait=20s", true)] {
             let gateway = gateway(false);
             let in_use =
                 || [&gateway.settings.memory, &gateway.settings.memory.watches()].map(MemoryPool::in_use);
