@@ -162,15 +162,19 @@ pub(super) async fn erase(case: &mut Case<'_>) -> CaseResult {
     let put = async |client: Client| client.bucket(bucket).put(key.clone(), secret.clone()).await;
     let written = case.send("put the secret", put).await;
     case.pause(PAUSE).await;
+    let mut timestamp = None;
     let overwrite = async |client: Client| {
         let put = client.put(key.clone(), "public");
-        match &written {
+        let result = match &written {
             Ok(written) if !written.context.is_empty() => put.context(written.context.clone()).await,
             _ => put.await,
-        }
+        };
+        result.map(|replacement| timestamp = replacement.timestamp)
     };
+    let effect = case.write(bucket, "replace the secret", overwrite).await;
+    // A node whose clock is behind can give the later put the older timestamp. The secret is then still the key's value.
     let is_replaced =
-        case.write(bucket, "replace the secret", overwrite).await >= WriteEffect::Durable && written.is_ok();
+        effect >= WriteEffect::Durable && written.is_ok_and(|secret| secret.timestamp <= timestamp);
     case.pause(PAUSE).await;
     let erase = async |client: Client| {
         client.admin().upgrade().await?;
