@@ -32,6 +32,8 @@ BATCH_KEYS = 250
 class Sample:
     due: float
     milliseconds: float
+    unsent_ms: float
+    """The part of the latency before the request was sent, for which no node is responsible."""
     error: str | None
     is_wrong: bool
     """True if the error is not that of a failed request, but for example a read that has missed a write."""
@@ -67,7 +69,8 @@ class SteadyLoad:
             max_connections=IN_FLIGHT_MAX,
             socket_timeout=60,
         )
-        self._versions = [[0] for _ in range(key_count)]
+        # With a list for each key, a full run of Python's garbage collector would pause the load.
+        self._versions: list[tuple[int, ...]] = [(0,)] * key_count
         """For each key, the last acknowledged version, and the versions of the failed writes since."""
         self._busy_keys: set[int] = set()
         self._stopping = threading.Event()
@@ -127,16 +130,16 @@ class SteadyLoad:
             self._check(key, self._client.get(str(key)))
 
         def write() -> None:
-            self._versions[key].append(number)
+            self._versions[key] += (number,)
             self._client.set(str(key), value_of(key, number))
-            self._versions[key] = [number]
+            self._versions[key] = (number,)
 
-        error, is_wrong = None, False
+        unsent_ms, error, is_wrong = 1000 * (time.monotonic() - due), None, False
         try:
             (write if number % 2 else read)()
         except (redis.RedisError, Failure) as exception:
             error, is_wrong = str(exception), not isinstance(exception, redis.ResponseError)
-        self._samples.append(Sample(due, 1000 * (time.monotonic() - due), error, is_wrong))
+        self._samples.append(Sample(due, 1000 * (time.monotonic() - due), unsent_ms, error, is_wrong))
         self._busy_keys.remove(key)
 
     def _check(self, key: int, value: object) -> None:

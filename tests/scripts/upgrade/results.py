@@ -40,6 +40,10 @@ class Timeline:
             if not any(map(self._is_in_fault, samples)) and p99(samples) > SLOWDOWN_MAX * at_rest:
                 title = next((it.title for it in reversed(self.steps) if it.start <= samples[-1].due), "")
                 print(self._describe(f"{minute:4.1f} min: {title}", samples))
+                # A short pause disappears in the means of a whole interval.
+                slow = [sample for sample in samples if sample.milliseconds > SLOWDOWN_MAX * at_rest]
+                unsent = f"up to {max(sample.unsent_ms for sample in slow):.0f} ms before sending"
+                print(self._describe("  only the slow requests", slow), unsent, sep=", ")
         failed = [sample for sample in self.samples if sample.error]
         print(f"{len(failed)} of the {len(self.samples)} requests of the steady load failed.")
         errors = [str(sample.error) for sample in failed if not self._is_in_fault(sample)]
