@@ -33,7 +33,7 @@ class Sample:
     due: float
     milliseconds: float
     unsent_ms: float
-    """The part of the latency before the request was sent, for which no node is responsible."""
+    """The part of the latency before sending. A node causes it only if `IN_FLIGHT_MAX` requests wait."""
     error: str | None
     is_wrong: bool
     """True if the error is not that of a failed request, but for example a read that has missed a write."""
