@@ -7,7 +7,7 @@ use super::problem::{Code, Problem};
 
 /// The memory of a waiting watch in the gateway and in its node, as `benches/scale/run.py BINARY many_watches` measures it.
 const WAITING_WATCH_BYTES: usize = 11 << 10;
-/// The number of copies of its key and its cursor that a waiting watch holds.
+/// The number of copies of its key and its cursor that a waiting watch holds, including those in its request's head.
 const QUERY_COPIES: usize = 4;
 /// The number of copies of a request's head in memory: one as received, and one decoded.
 const HEAD_COPIES: usize = 2;
@@ -63,8 +63,11 @@ pub(crate) fn reserve_for_head(
 /// Charges a waiting watch, including its `head`, to its connection.
 pub(crate) fn reserve_for_watch(account: &MemoryAccount, head: &Parts) -> Result<MemoryCharge, Problem> {
     let query_length = head.uri.query().map_or(0, str::len);
-    let bytes = WAITING_WATCH_BYTES + QUERY_COPIES * query_length + large_head_bytes(head).unwrap_or(0);
-    account.try_reserve_for_watch(bytes).ok_or_else(|| {
+    let request_bytes = match large_head_bytes(head) {
+        Some(head_bytes) => head_bytes + (QUERY_COPIES - HEAD_COPIES) * query_length,
+        None => QUERY_COPIES * query_length,
+    };
+    account.try_reserve_for_watch(WAITING_WATCH_BYTES + request_bytes).ok_or_else(|| {
         Problem::new(Code::TooMuch, "this host has reached its memory limit for waiting watches").with_hint(
             "watch a prefix instead of many keys, connect to another node, or raise the node's --memory",
         )

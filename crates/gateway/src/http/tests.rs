@@ -8,7 +8,7 @@ use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_client::{Client, KeySelector, OperationId};
 use chinwag_protocol::auth::{AccessToken, Authorizer};
-use chinwag_protocol::memory::MemoryPool;
+use chinwag_protocol::memory::{ClientIp, MemoryPool};
 use chinwag_protocol::wire::{
     ErrorResponse, GetResponse, PutRequest, Request, RequestHandler, Response, WireSibling,
 };
@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, advance, sleep, timeout};
 
 use super::connection::serve;
+use super::memory::reserve_for_watch;
 use super::routes::{ROUTES, route_names};
 use crate::shared::limits::{
     BODIES_BYTES_MAX, BODY_BYTES_MAX, CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT,
@@ -55,11 +56,7 @@ impl RequestHandler for FakeNode {
                 siblings: vec![WireSibling { dot: (1, 1), written_at_ms: 0, value: vec![0; 1 << 20].into() }],
                 ..GetResponse::default()
             }),
-            Request::Get { key, .. } if key == "never" => {
-                tokio::spawn(async move { sender.closed().await });
-                return receiver;
-            }
-            Request::Poll(poll) if poll.changes.keys == KeySelector::One("never".into()) => {
+            request if reads_the_key_never(&request) => {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
             }
@@ -83,6 +80,14 @@ impl RequestHandler for FakeNode {
         };
         sender.send(response).unwrap();
         receiver
+    }
+}
+
+fn reads_the_key_never(request: &Request) -> bool {
+    match request {
+        Request::Get { key, .. } => key == "never",
+        Request::Poll(poll) => poll.changes.keys == KeySelector::One("never".into()),
+        _ => false,
     }
 }
 
@@ -392,6 +397,20 @@ async fn large_head_counts_against_the_memory_for_requests_or_that_for_watches_w
             assert!(large[charged] >= small[charged] + bytes_min, "{path}: {small:?}, {large:?}");
             assert_eq!((large[other], in_use()), (0, [0, 0]), "{path}");
         }
+    }
+}
+
+#[test]
+fn query_of_a_watch_is_charged_four_times_in_a_small_head_and_in_a_large_one() {
+    let charged = |query_length: usize| {
+        let memory = MemoryPool::new(16 << 20).with_watch_capacity(16 << 20);
+        let account = memory.open_account("http", ClientIp(IpAddr::from([10, 0, 0, 1])));
+        let request = http::Request::get(format!("/?{}", "a".repeat(query_length))).body(()).unwrap();
+        let _charge = reserve_for_watch(&account, &request.into_parts().0).unwrap();
+        memory.watches().in_use()
+    };
+    for query_length in [100, 10_000] {
+        assert_eq!(charged(query_length + 100) - charged(query_length), 400, "{query_length}");
     }
 }
 
