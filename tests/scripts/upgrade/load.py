@@ -38,6 +38,10 @@ class Sample:
     is_wrong: bool
     """True if the error is not that of a failed request, but for example a read that has missed a write."""
 
+    @property
+    def span(self) -> tuple[float, float]:
+        return self.due, self.due + self.milliseconds / 1000
+
 
 @dataclass
 class Period:
@@ -46,7 +50,8 @@ class Period:
     end: float
 
     def covers(self, sample: Sample) -> bool:
-        return self.start <= sample.due + sample.milliseconds / 1000 and sample.due <= self.end
+        due, ended = sample.span
+        return self.start <= ended and due <= self.end
 
 
 def value_of(key: int, version: int) -> bytes:

@@ -8,7 +8,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import redis
@@ -16,7 +16,7 @@ from networks import Network, expect, node_arguments, wait_until
 
 from disk import FaultyDisk
 from load import VALUE_BYTES, LoadProcess, Period, p99
-from machine import UsageMonitor, request_thread
+from machine import UsageMonitor, threads_of
 from preload import Preload, environment
 from results import REST, Timeline
 from steps import CLIENTS, RESP_PORT, RETENTIONS, Release, Upgrade
@@ -91,11 +91,11 @@ class LongUpgrade(Upgrade):
             self.wait_until_minute(60)
         self.check_data()
         self.check_mirrors()
-        # Both checks print their figures, which take an hour to measure again.
-        try:
+        # Each check runs even if another fails, because its figures take an hour to measure again.
+        with ExitStack() as checks:
+            checks.callback(self.check_errors)
+            checks.callback(self.timeline.check)
             self.check_resources(descriptors)
-        finally:
-            self.timeline.check()
 
     def node_line(self, machine: str, release: Release) -> str:
         arguments = node_arguments(machine, self.first_nodes, data=str(self.data_directory(machine)))
@@ -125,15 +125,19 @@ class LongUpgrade(Upgrade):
             self.workload.repeat(name, self.devices[name].sync_if_online)
         # These native requests move the cursors of absent devices out of the change logs.
         self.native_load = self.bench("--bucket siblings --rate 100 --reads 0 --records 1000")
-        monitor = UsageMonitor(
-            lambda: [it for node in [*self.network.nodes.values()] for it in request_thread(node)]
-        )
+        monitor = UsageMonitor(self.serving_threads)
         self.network.callback(monitor.stop)
         self.timeline = Timeline(monitor)
         self.started_at = time.monotonic()
         self.load.start()
         self.network.callback(self.timeline.draw, self.options.out / "hour.svg")
         self.network.callback(self.load.stop)
+
+    def serving_threads(self) -> list[Path]:
+        """Returns the threads of the steady load's gateway, and the request thread of each node."""
+        nodes = [*self.network.nodes.values()]
+        request_threads = [thread for node in nodes for thread in threads_of(node, "chinwag-member")]
+        return threads_of(self.gateways[self.new.name]) + request_threads
 
     def bench(self, flags: str) -> subprocess.Popen[bytes]:
         return self.network.spawn(
@@ -323,7 +327,7 @@ class LongUpgrade(Upgrade):
         self.observe(0)
         samples = [sample for sample in self.timeline.samples if step.covers(sample)]
         failed = sum(bool(sample.error) for sample in samples)
-        busy = self.timeline.monitor.mean("busy", (sample.due for sample in samples))
+        busy = self.timeline.monitor.mean("busy", (sample.span for sample in samples))
         memory = max(map(self.network.peak_mib, self.running))
         resources = (
             f"memory {memory} MiB, {self.most_descriptors()} descriptors, disk {self.most_disk_mib()} MiB"

@@ -14,6 +14,14 @@ INTERVAL_SECONDS = 10
 # The p99 during a rebalance may be this many times the p99 at rest. An interval with a higher p99 is a spike.
 SLOWDOWN_MAX = 5
 REST = "rest"
+# The label of each field of `Usage`.
+MEASURES = {
+    "busy": "cores busy",
+    "stolen": "stolen",
+    "running": "busiest thread",
+    "core_wait": "wait for a core",
+    "disk_wait": "for a disk",
+}
 
 
 @dataclass
@@ -27,8 +35,10 @@ class Timeline:
 
     def check(self) -> None:
         """Describes the rebalances and the spikes, and checks the load between the faults."""
-        at_rest = p99(self._between_faults(next(step for step in self.steps if step.title == REST)))
-        print(f"\np99 at rest: {at_rest:.1f} ms. The rebalances, without the faults in them:")
+        rest = self._between_faults(next(step for step in self.steps if step.title == REST))
+        at_rest = p99(rest)
+        print("\nThe rest, and the rebalances without the faults in them:")
+        print(self._describe(REST, rest))
         slowdowns = []
         for rebalance in self.rebalances:
             # Fewer requests have no meaningful p99.
@@ -95,9 +105,8 @@ class Timeline:
         return intervals
 
     def _mean(self, samples: list[Sample], measure: str) -> float:
-        return self.monitor.mean(measure, (sample.due for sample in samples))
+        return self.monitor.mean(measure, (sample.span for sample in samples))
 
     def _describe(self, title: str, samples: list[Sample]) -> str:
-        busy, core_wait, disk_wait = (self._mean(samples, it) for it in ("busy", "core_wait", "disk_wait"))
-        usage = f"cores {busy:4.0%} busy, wait for a core {core_wait:4.0%}, for a disk {disk_wait:4.0%}"
+        usage = ", ".join(f"{label} {self._mean(samples, it):4.0%}" for it, label in MEASURES.items())
         return f"  {title:<36} {len(samples):6} requests, p99 {p99(samples):6.1f} ms, {usage}"

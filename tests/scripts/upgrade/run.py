@@ -115,6 +115,7 @@ class ShortUpgrade(Upgrade):
             with self.step("write after a retained delete"):
                 self.check_late_writes()
         self.finish()
+        self.check_errors()
 
     @contextmanager
     def fault_step(self, title: str) -> Iterator[None]:
@@ -181,13 +182,11 @@ def enter_namespace(name: str) -> None:
 
 def run(upgrade: ShortUpgrade | LongUpgrade, out: Path) -> None:
     """Runs a test, saves its logs in `out`, and exits if it has failed."""
-    network, workload = upgrade.network, upgrade.workload
+    network = upgrade.network
     try:
         network.build()
         enter_namespace(network.namespace(CLIENTS))
         upgrade.run()
-        heading = f"{len(workload.unexpected_errors)} requests failed outside the injected faults:"
-        expect(not workload.unexpected_errors, "\n".join([heading, *workload.unexpected_errors[:10]]))
     except Failure as failure:
         sys.exit(f"FAILED\n{failure}\nThe logs are in {out}.")
     finally:

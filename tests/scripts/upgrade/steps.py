@@ -45,6 +45,7 @@ class Upgrade:
         self.retention = retention
         self.connect = f"--connect {','.join(MACHINES[machine] for machine in self.first_nodes)}"
         self.running: dict[str, Release] = {}
+        self.gateways: dict[str, subprocess.Popen[bytes]] = {}
         self.verified: set[tuple[str, str]] = set()
         errors = [(release.package.Unavailable, release.package.UnknownOutcome) for release in (old, new)]
         request_errors = (*errors[0], *errors[1], subprocess.CalledProcessError, redis.ResponseError)
@@ -120,7 +121,7 @@ class Upgrade:
             (self.new, f"--routing random_replica --resp 127.0.0.1:{RESP_PORT}"),
         ):
             line = f"{release.binary} gateway --http {release.gateway} {self.connect} {flags}"
-            self.network.serve(CLIENTS, line, f"{release.name}-gateway")
+            self.gateways[release.name] = self.network.serve(CLIENTS, line, f"{release.name}-gateway")
 
     def start_clients(self) -> None:
         old, new, workload = self.old, self.new, self.workload
@@ -192,3 +193,9 @@ class Upgrade:
         self.workload.check()
         self.verify(self.workload.snapshot())
         print(f"All {len(self.verified)} keys of the clients have the right contents.")
+
+    def check_errors(self) -> None:
+        errors = self.workload.unexpected_errors
+        heading = f"{len(errors)} requests failed outside the injected faults:"
+        expect(not errors, "\n".join([heading, *errors[:10]]))
+        print(f"All {self.workload.failed} failed requests of the clients were in the injected faults.")
