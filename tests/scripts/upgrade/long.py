@@ -327,7 +327,7 @@ class LongUpgrade(Upgrade):
         self.observe(0)
         samples = [sample for sample in self.timeline.samples if step.covers(sample)]
         failed = sum(bool(sample.error) for sample in samples)
-        busy = self.timeline.monitor.mean("busy", (sample.span for sample in samples))
+        busy = self.timeline.mean(samples, "busy")
         memory = max(map(self.network.peak_mib, self.running))
         resources = (
             f"memory {memory} MiB, {self.most_descriptors()} descriptors, disk {self.most_disk_mib()} MiB"

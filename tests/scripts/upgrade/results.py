@@ -46,12 +46,13 @@ class Timeline:
                 slowdowns.append(p99(samples) / at_rest)
                 print(self._describe(rebalance.title, samples), f"{slowdowns[-1]:5.1f} times the p99 at rest")
         print(f"The intervals between the faults whose p99 exceeds {SLOWDOWN_MAX} times that at rest:")
+        spike_ms = SLOWDOWN_MAX * at_rest
         for minute, samples in self._intervals().items():
-            if not any(map(self._is_in_fault, samples)) and p99(samples) > SLOWDOWN_MAX * at_rest:
+            if not any(map(self._is_in_fault, samples)) and p99(samples) > spike_ms:
                 title = next((it.title for it in reversed(self.steps) if it.start <= samples[-1].due), "")
                 print(self._describe(f"{minute:4.1f} min: {title}", samples))
                 # A short pause disappears in the means of a whole interval.
-                slow = [sample for sample in samples if sample.milliseconds > SLOWDOWN_MAX * at_rest]
+                slow = [sample for sample in samples if sample.milliseconds > spike_ms]
                 unsent = f"up to {max(sample.unsent_ms for sample in slow):.0f} ms before sending"
                 print(self._describe("  only the slow requests", slow), unsent, sep=", ")
         failed = [sample for sample in self.samples if sample.error]
@@ -69,7 +70,7 @@ class Timeline:
         latency.plot(minutes, [p99(group) for group in groups])
         latency.set(ylabel="p99 latency (ms)", yscale="log", xmargin=0.01)
         latency.yaxis.set_major_formatter("{x:,g}")
-        waits.plot(minutes, [100 * self._mean(group, "core_wait") for group in groups], color="seagreen")
+        waits.plot(minutes, [100 * self.mean(group, "core_wait") for group in groups], color="seagreen")
         waits.set(ylabel="wait for a core (%)", ylim=(0, None))
         failed = [100 * sum(bool(sample.error) for sample in group) / len(group) for group in groups]
         failures.plot(minutes, failed, color="firebrick")
@@ -90,6 +91,10 @@ class Timeline:
         failures.secondary_xaxis("top").set_xticks(fault_middles, fault_titles, size=9)
         figure.savefig(path, metadata={"Date": None, "Creator": None})
 
+    def mean(self, samples: list[Sample], measure: str) -> float:
+        """Returns the mean of a field of `Usage` while any of `samples` was in flight."""
+        return self.monitor.mean(measure, (sample.span for sample in samples))
+
     def _is_in_fault(self, sample: Sample) -> bool:
         return any(fault.covers(sample) for fault in self.faults)
 
@@ -104,9 +109,6 @@ class Timeline:
             intervals[(index + 0.5) * INTERVAL_SECONDS / 60].append(sample)
         return intervals
 
-    def _mean(self, samples: list[Sample], measure: str) -> float:
-        return self.monitor.mean(measure, (sample.span for sample in samples))
-
     def _describe(self, title: str, samples: list[Sample]) -> str:
-        usage = ", ".join(f"{label} {self._mean(samples, it):4.0%}" for it, label in MEASURES.items())
+        usage = ", ".join(f"{label} {self.mean(samples, it):4.0%}" for it, label in MEASURES.items())
         return f"  {title:<36} {len(samples):6} requests, p99 {p99(samples):6.1f} ms, {usage}"
