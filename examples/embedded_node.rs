@@ -15,7 +15,6 @@ use chinwag_node::storage::{DiskEngine, DiskOptions};
 use chinwag_node::{Config, Node};
 
 fn main() -> Result<()> {
-    // Without `config.seeds`, the node bootstraps a new cluster.
     let mut config = Config::new("embedded".parse()?, "127.0.0.1:0".parse()?);
     config.parameters.initial_n = ReplicationFactor::new(1)?;
 
@@ -28,6 +27,8 @@ fn main() -> Result<()> {
     let environment = runtime.environment(engine.clone(), random_bytes()?);
     let node = runtime.block_on(Node::start(config, &secret, environment))?;
     runtime.run(engine.appender(), async move {
+        // A real program creates its cluster only at its installation.
+        node.init_cluster().await?;
         let client = Client::in_process(node.in_process());
         client.put("greeting", "hello").await?;
         for sibling in client.get("greeting").await?.siblings {

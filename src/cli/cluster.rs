@@ -7,6 +7,7 @@ pub(super) mod change;
 mod dump;
 mod erase;
 mod hot_keys;
+mod init;
 pub(crate) mod members;
 mod metrics;
 mod recover;
@@ -18,9 +19,10 @@ mod upgrade;
 use crate::cli::block_on;
 use crate::cli::failure::{CliError, Exit};
 
-/// Inspect and back up a cluster, and add, remove or repair nodes
+/// Create, inspect and back up a cluster, and add, remove or repair nodes
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
+    Init(init::InitCommand),
     Status(status::StatusCommand),
     Members(members::MembersCommand),
     Ring(ring::RingCommand),
@@ -46,6 +48,7 @@ pub(crate) enum ClusterCommand {
 impl ClusterCommand {
     pub(crate) fn run(self) -> Result<Exit, CliError> {
         match self {
+            Self::Init(command) => block_on(command.run()),
             Self::Status(command) => block_on(command.run()),
             Self::Members(command) => block_on(command.run()),
             Self::Ring(command) => block_on(command.run()),

@@ -255,6 +255,8 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Admin, Request::ChangeReplication(ReplicationChange::default())),
         (ReadBucket, bulk(BulkRequest::FindEmpty { bucket: bucket(), consistency: Consistency::One })),
         (Admin, Request::Salvage { dry_run: true }),
+        (Admin, Request::Init),
+        (Admin, Request::AcceptLostPartitions { dry_run: true }),
         (Admin, Request::Access(AccessRequest::Read)),
         (Admin, Request::Access(AccessRequest::Poll(None))),
         (Admin, Request::Reserved),

@@ -86,8 +86,16 @@ impl TestCluster {
         self.add_at(name, ANY_PORT, flags).await;
     }
 
-    /// Starts a new node on `address`.
+    /// Starts a new node on `address`. A node without seeds creates a cluster.
     pub(crate) async fn add_at(&mut self, name: &str, address: SocketAddr, flags: &[&str]) {
+        self.add_waiting(name, address, flags).await;
+        if !flags.contains(&"--seed-node") {
+            self.run(name, &["cluster", "init"]).await.text();
+        }
+    }
+
+    /// Starts a new node on `address`, and creates no cluster.
+    pub(crate) async fn add_waiting(&mut self, name: &str, address: SocketAddr, flags: &[&str]) {
         assert!(!self.nodes.contains_key(name), "{name} is new");
         self.launch(vec![(name.to_owned(), TestNode::new(address, flags))]).await;
     }

@@ -37,24 +37,6 @@ async fn wait_for_exit_code(cluster: &TestCluster, node: &str, arguments: &[&str
     .await;
 }
 
-/// The nodes a and b lose their directories and bootstrap a new cluster before c returns.
-async fn bootstrapped_twice() -> TestCluster {
-    let mut cluster = cluster_with_data().await;
-    NODES.iter().for_each(|node| cluster.kill(node));
-    ["a", "b"].iter().for_each(|node| rename_directory(&cluster, node, "lost"));
-    cluster.restart(&["a", "b"]).await;
-    cluster.wait_until_stable().await;
-    wait_for_exit_code(&cluster, "b", &["cluster", "status", "--ready"], 0).await;
-    cluster.restart(&["c"]).await;
-    for node in ["a", "b"] {
-        wait_for_exit_code(&cluster, node, &["cluster", "status", "--ready"], 2).await;
-        for read in [&["get", "key", "--consistency", "one"][..], &["list"], &["put", "key", "new"]] {
-            cluster.run(node, read).await.assert_failed(2, &["c still has the original data"]);
-        }
-    }
-    cluster
-}
-
 /// Runs both `recover` commands on `node`, and waits until registers respond.
 async fn recover(cluster: &TestCluster, node: &str) {
     wait_for_warnings(cluster, node, &["chinwag cluster recover --help"]).await;
@@ -65,19 +47,17 @@ async fn recover(cluster: &TestCluster, node: &str) {
 
 #[cfg(feature = "long")]
 #[tokio::test]
-async fn nodes_that_bootstrapped_again_stop_serving_and_can_return_to_the_data() {
-    let mut cluster = bootstrapped_twice().await;
-    for node in NODES {
-        wait_for_warnings(
-            &cluster,
-            node,
-            &["a (0 keys), b (0 keys)", "c (1 keys)", "the data is on c", "stop a, b, rename"],
-        )
-        .await;
-    }
-    ["a", "b"].iter().for_each(|node| cluster.kill(node));
-    ["a", "b"].iter().for_each(|node| rename_directory(&cluster, node, "second"));
+async fn nodes_that_have_lost_their_directories_wait_for_the_node_with_the_data() {
+    let mut cluster = cluster_with_data().await;
+    NODES.iter().for_each(|node| cluster.kill(node));
+    ["a", "b"].iter().for_each(|node| rename_directory(&cluster, node, "lost"));
     cluster.restart(&["a", "b"]).await;
+    cluster.run("a", &["put", "key", "new"]).await.assert_failed(2, &["chinwag cluster init"]);
+    let silent = cluster.address("c").to_string();
+    cluster.run("b", &["cluster", "init", "--wait", "1s"]).await.assert_failed(2, &[&silent]);
+
+    cluster.restart(&["c"]).await;
+    assert_eq!(cluster.run("b", &["cluster", "init", "--json"]).await.json()["created"], false);
     wait_for_warnings(&cluster, "c", &["a has lost its data directory", "b has lost its data directory"])
         .await;
     recover(&cluster, "c").await;
@@ -86,19 +66,32 @@ async fn nodes_that_bootstrapped_again_stop_serving_and_can_return_to_the_data()
     }
 }
 
-#[cfg(feature = "long")]
 #[tokio::test]
-async fn earlier_cluster_is_remembered_until_an_operator_removes_its_node() {
-    let mut cluster = bootstrapped_twice().await;
-    assert!(cluster.interrupt("c").await.success() && cluster.interrupt("b").await.success());
+async fn lost_partitions_need_an_operator_and_then_accept_a_backup() {
+    let mut cluster = TestCluster::start(&["a", "b"], &["--n", "1", "--partitions", "4"]).await;
+    let mut keys = (0..).map(|number| format!("key{number}"));
+    let key = loop {
+        let key = keys.next().unwrap();
+        if cluster.preference_list(&key).await == ["b"] {
+            break key;
+        }
+    };
+    cluster.run("a", &["put", &key, "value"]).await.text();
+    let backup = cluster.path("backup").display().to_string();
+    cluster.run("a", &["cluster", "backup", "--out", &backup]).await.text();
+    cluster.kill("b");
+    rename_directory(&cluster, "b", "lost");
     cluster.restart(&["b"]).await;
-    cluster.run("b", &["get", "key"]).await.assert_failed(2, &["c still has the original data"]);
-    wait_for_warnings(&cluster, "b", &["c (1 keys)", "chinwag cluster remove c --data-is-lost"]).await;
-    cluster.run("b", &["cluster", "remove", "c"]).await.assert_failed(2, &["--data-is-lost"]);
-    wait_for_exit_code(&cluster, "b", &["cluster", "remove", "c", "--data-is-lost"], 0).await;
-    for node in ["a", "b"] {
-        wait_for_exit_code(&cluster, node, &["get", "key"], 1).await;
-    }
+    wait_for_warnings(&cluster, "a", &["2 partitions are lost", "chinwag cluster recover --partitions"])
+        .await;
+    cluster.run("a", &["get", &key]).await.assert_failed(2, &["has lost its data directory"]);
+
+    assert_eq!(cluster.run("a", &["cluster", "recover", "--partitions"]).await.code, Some(5));
+    cluster.run("a", &["cluster", "recover", "--partitions", "--yes"]).await.text();
+    cluster.run("a", &["cluster", "status", "--wait"]).await.text();
+    assert_eq!(cluster.run("a", &["get", &key]).await.code, Some(1));
+    cluster.run("a", &["cluster", "restore", &backup]).await.text();
+    assert_eq!(cluster.run("a", &["get", &key, "--raw"]).await.text(), "value");
 }
 
 #[cfg(feature = "long")]

@@ -38,12 +38,11 @@ pub struct Config {
     /// The UDP address for gossip. The default is the IP address of `listen` with a port that the system
     /// chooses. Peers learn this address through the membership protocol.
     pub gossip_listen: Option<SocketAddr>,
-    /// The addresses of nodes through which to join; they are retried forever. A node with no seeds and an
-    /// empty data directory bootstraps a new cluster. So does a node that is the first of its seeds, if a
-    /// majority of the seeds respond and none knows of a cluster.
+    /// The addresses of nodes through which to join; they are retried forever. A node with an empty data directory waits
+    /// until it finds a cluster, or until [`Node::init_cluster`](crate::Node::init_cluster) creates one.
     pub seeds: Vec<SocketAddr>,
-    /// Whether more seeds will be supplied later through [`Node::join`](crate::Node::join). If set, the node
-    /// never assumes that it is alone.
+    /// Whether more seeds will be supplied later through [`Node::join`](crate::Node::join). The node creates no cluster
+    /// before then.
     pub more_seeds: bool,
     /// The parameters that are fixed at bootstrap and must be equal on all nodes.
     pub parameters: ClusterParameters,
@@ -213,7 +212,7 @@ impl ConfigError {
 }
 
 impl Config {
-    /// Returns the default settings, with which the node bootstraps a new cluster.
+    /// Returns the default settings, without seeds.
     pub fn new(name: Name, listen: SocketAddr) -> Self {
         Self {
             name,

@@ -553,6 +553,7 @@ fn to_replica_response(response: PeerResponse) -> Result<ReplicaResponse, RpcErr
         PeerResponse::State(state) => Ok(ReplicaResponse::State(state)),
         PeerResponse::Same => Ok(ReplicaResponse::SameState),
         PeerResponse::Incomplete(state) => Ok(ReplicaResponse::IncompleteState(state)),
+        PeerResponse::LostReplica(state) => Ok(ReplicaResponse::LostState(state)),
         PeerResponse::StateWithClock(state, clock) => Ok(ReplicaResponse::StateWithClock(state, clock)),
         PeerResponse::Stored => Ok(ReplicaResponse::Stored),
         other => Err(RpcError::from_response(other)),

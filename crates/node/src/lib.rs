@@ -18,7 +18,6 @@
 //! use chinwag_node::storage::MemoryEngine;
 //! use chinwag_node::{Config, Node};
 //!
-//! // Without `config.seeds`, the node bootstraps a new cluster.
 //! let mut config = Config::new("a".parse()?, "127.0.0.1:0".parse()?);
 //! config.parameters.initial_n = ReplicationFactor::new(1)?;
 //!
@@ -29,6 +28,7 @@
 //!
 //! runtime.block_on(async {
 //!     let node = Node::start(config, &secret, environment).await?;
+//!     node.init_cluster().await?;
 //!     let client = Client::in_process(node.in_process());
 //!     client.put("cart", "milk").await?;
 //!     assert_eq!(client.get("cart").await?.siblings[0].value, "milk");

@@ -24,10 +24,8 @@ pub(crate) const STORAGE_ID: &str = "own/identity";
 pub(crate) const ACCEPTOR_STATUSES: &str = "own/seats";
 /// The vote watermarks of this data directory and of the peers' directories.
 pub(crate) const VOTE_WATERMARKS: &str = "own/marks";
-/// The nodes that hold data of an earlier cluster to which this node belonged.
-pub(crate) const SURVIVORS: &str = "own/survivors";
-/// The time at which the cluster got its second member.
-pub(crate) const ESTABLISHED: &str = "established";
+/// The replica groups that this member has lost with an earlier data directory, and has not copied since.
+pub(crate) const LOST_REPLICAS: &str = "lost-replicas";
 /// The lost session dependencies that sessions no longer wait for.
 pub(crate) const ABANDONED_DEPENDENCIES: &str = "given-up";
 /// The highest time that cluster time is known to have reached, and how far it has been set back since.

@@ -15,7 +15,7 @@ use chinwag_protocol::memory::MemoryPool;
 use chinwag_protocol::socket::canonical;
 use chinwag_protocol::stall::StallDetector;
 use chinwag_protocol::tls::{NodeTls, RemoteParty};
-use chinwag_protocol::wire::{MemberInfo, RequestHandler};
+use chinwag_protocol::wire::{ErrorResponse, MemberInfo, RequestHandler};
 use chinwag_protocol::{ClusterSecret, TlsError};
 use chinwag_safety::without_rule;
 use chinwag_storage::{
@@ -33,7 +33,6 @@ use tokio::time::{sleep, timeout};
 use tracing::Instrument;
 
 use crate::cluster::gossip::{self, GossipTask};
-use crate::cluster::topology::survivors;
 use crate::cluster::view::ClusterView;
 use crate::cluster::{AccessControl, Peers, Topology, links, time_sync, topology};
 use crate::config::{Config, ConfigError};
@@ -224,12 +223,19 @@ impl Node {
         self.service.queue_loads()
     }
 
-    /// Replaces the node's seeds. The order matters for bootstrap. `None` stands for a host name that has not
-    /// been resolved.
+    /// Creates a cluster, as `chinwag cluster init` does. Returns false, and changes nothing, if this node or a node that
+    /// it knows already belongs to one.
+    ///
+    /// # Errors
+    /// Fails with the code `unavailable` if a seed has not responded within about 5 s. A retry is safe.
+    pub fn init_cluster(&self) -> BoxFuture<'_, Result<bool, ErrorResponse>> {
+        Box::pin(self.service.topology.init_cluster())
+    }
+
+    /// Replaces the node's seeds. `None` stands for a host name that has not been resolved.
     pub async fn join(&self, seeds: Vec<Option<SocketAddr>>) {
-        let NodeService { peers, topology, .. } = &*self.service;
+        let peers = &self.service.peers;
         peers.set_seeds(seeds.clone());
-        topology.wake();
         peers.join(seeds.into_iter().flatten().collect()).await;
     }
 
@@ -355,7 +361,16 @@ impl Node {
 /// Assembles a node's components and starts its tasks.
 fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let OpenedNode { config, environment, endpoints, state, mut rng } = opened;
-    let StartupState { cluster_time, hlc, store, membership, voter_state, dial_timeout, is_formed } = state;
+    let StartupState {
+        cluster_time,
+        hlc,
+        store,
+        membership,
+        voter_state,
+        lost_replicas,
+        dial_timeout,
+        is_formed,
+    } = state;
     let [address, gossip_address] = startup::advertised(&config, &endpoints);
     let (failure_sender, failures) = mpsc::channel(1);
     let new_tasks = || TaskGroup::new(environment.runtime.clone(), failure_sender.clone());
@@ -373,10 +388,8 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let (datagrams, datagram_receiver) = mpsc::channel(gossip::DATAGRAMS_MAX);
     let [data, gossip] = endpoints.clone();
     let connections = ConnectionPool::new(data.clone(), context.tasks.clone(), context.queues.clone());
-    let survivors = survivors::remaining(survivors::load(&store), &voter_state.configuration);
-    let view = ClusterView::new(config.name.id(), voter_state.configuration.clone())
-        .with_membership(&membership)
-        .with_survivors(Arc::new(survivors));
+    let view =
+        ClusterView::new(config.name.id(), voter_state.configuration.clone()).with_membership(&membership);
     let peers = Arc::new(Peers::new(
         &config,
         environment.supported_version(),
@@ -390,7 +403,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         context.clone(),
         peers.clone(),
         store.clone(),
-        voter_state,
+        (voter_state, lost_replicas),
         endpoints.clone(),
     ));
     topology.name_cluster_in_handshakes();

@@ -370,6 +370,12 @@ impl NodeService {
                 client: self.context.with_rng(|rng| rng.random()),
             })),
             Request::Salvage { dry_run } => self.salvage(dry_run).await.map(Response::Salvage),
+            Request::Init => {
+                self.topology.init_cluster().await.map(|created| Response::Initialized { created })
+            }
+            Request::AcceptLostPartitions { dry_run } => {
+                self.accept_lost_partitions(|_| true, dry_run).await.map(Response::Salvage)
+            }
             Request::Buckets => self.buckets(),
             Request::CreateBucket(settings) => {
                 self.create_bucket(&settings).await.and_then(|()| self.buckets())
@@ -406,20 +412,16 @@ impl NodeService {
         }
     }
 
-    /// Fails unless this node is a member, knows the newest configuration and access policy, and serves requests.
+    /// Fails unless this node is a member that can serve requests with the default options.
     fn check_ready(&self) -> Result<(), ErrorResponse> {
         let view = self.peers.view();
-        view.check_no_survivors()?;
-        if !view.configuration.is_current_member(self.peers.me) {
+        view.check_has_cluster()?;
+        // Before the first decision, a listed member cannot tell whether it has lost a data directory.
+        if view.configuration.id().epoch() == 0 || !view.configuration.is_current_member(self.peers.me) {
             return Err(ErrorResponse::unavailable("this node is not a member of the ring"));
         }
-        if !self.topology.is_confirmed() {
-            return Err(ErrorResponse::unavailable(
-                "this node's cluster configuration may be out of date: the node has not reached a \
-                 majority of the voters since it started",
-            ));
-        }
-        self.access.authorizer.policy().map(drop)
+        self.topology.check_recovered()?;
+        self.access.check_ready()
     }
 
     /// Returns the ring position, the partition and the preference list of a key.

@@ -149,8 +149,8 @@ pub enum Request {
     CreateBucket(BucketSettings),
     /// Changes the limits of a bucket.
     SetBucket(BucketSettings),
-    /// A readiness check. It fails unless this node is a member of the ring and, since it started, has
-    /// checked with a majority of the voters that it knows the newest cluster configuration.
+    /// A readiness check. It fails unless this node is a member of the ring, and has copied the data that it has lost
+    /// with a data directory.
     Ready,
     /// Reads or changes a register.
     Register(RegisterRequest),
@@ -205,6 +205,13 @@ pub enum Request {
     BeginErasure,
     /// Takes a part of a step of an erasure.
     Erase(Box<ErasureRequest>),
+    /// Creates a cluster, unless this node or a node that it knows belongs to one.
+    Init,
+    /// Lets the partitions whose replicas have all lost their data directories continue without that data.
+    AcceptLostPartitions {
+        /// Only reports the lost partitions.
+        dry_run: bool,
+    },
 }
 
 impl Request {
@@ -249,6 +256,8 @@ impl Request {
             Self::Sizes => Some(Capability::Sizes),
             Self::Announce(_) => Some(Capability::Announcements),
             Self::BeginErasure | Self::Erase(_) => Some(Capability::Erasure),
+            Self::Init => Some(Capability::Init),
+            Self::AcceptLostPartitions { .. } => Some(Capability::LostDirectories),
             Self::Put(PutRequest { mutation: Mutation::PutSiblings { .. }, .. }) => {
                 Some(Capability::LiveRestore)
             }
@@ -322,7 +331,7 @@ pub enum Response {
     Register(RegisterResponse),
     /// The response to `FirstId`.
     FirstId(OperationId),
-    /// The response to `Salvage`: the affected partitions.
+    /// The response to `Salvage` and `AcceptLostPartitions`: the affected partitions.
     Salvage(Vec<u16>),
     /// The response to `List` and `ListConflicts`.
     List(ListResponse),
@@ -360,6 +369,11 @@ pub enum Response {
     ErasureBegun(ErasureStart),
     /// The response to `Erase`.
     Erased(ErasureResponse),
+    /// The response to `Init`.
+    Initialized {
+        /// True if this request has created the cluster.
+        created: bool,
+    },
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

@@ -259,6 +259,9 @@ pub enum SafetyRule {
     WriteToNewQuorum,
     /// A replica's response counts towards a quorum only after the replica has synchronized its data.
     CountSyncedOnly,
+    /// A member that has lost its data directory records that loss, and is no source from which other replicas can
+    /// synchronize.
+    KnowLostDirectory,
     /// A replica is synchronized only after a complete anti-entropy exchange with every other replica.
     SyncWithAll,
     /// An anti-entropy exchange counts towards synchronization only if both nodes knew the new replicas when

@@ -31,7 +31,7 @@ use crate::testbed::Testbed;
 /// virtual_time_runtime().block_on(async {
 ///     let mut cluster = SimCluster::new(1);
 ///     let config = Config::new(Name::new("a")?, cluster.address("a"));
-///     cluster.start(config.clone()).await?;
+///     cluster.start(config.clone()).await?.init_cluster().await?;
 ///     cluster.connect()?["a"].put("cart", "milk").consistency(Consistency::One).await?;
 ///
 ///     cluster.kill("a").await?;

@@ -213,7 +213,7 @@ impl ClusterConfiguration {
     ///
     /// If `own_status` is `New` or `Former`, the returned nodes together hold every value that the old
     /// acceptors chose. Otherwise they hold every chosen value.
-    fn transfer_quorum(
+    pub(crate) fn transfer_quorum(
         &self,
         group: ReplicaGroup,
         member: NodeId,

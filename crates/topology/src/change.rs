@@ -11,7 +11,7 @@ use crate::configuration::digest;
 use crate::next_move::can_receive;
 use crate::{
     AcceptorStatus, AcceptorStatuses, Bucket, ClusterConfiguration, ClusterVersion, ConfigurationId,
-    ConfiguredMember, Placement, QuorumRule, ReplicaGroup, ReplicationClass, RingStatus, StorageId,
+    ConfiguredMember, ReplicaGroup, ReplicationClass, RingStatus, StorageId,
 };
 
 /// A node's report of its own state. A node persists all of this state before it reports it.
@@ -54,6 +54,10 @@ pub struct NodeReport {
     /// `problem` asks the node.
     #[serde(skip)]
     pub rejects_writes: bool,
+    /// The replica groups that the node has lost with its data directory, and has not copied since. This field is
+    /// not encoded: the receiver of a report with an incomplete replica asks the node.
+    #[serde(skip)]
+    pub lost_replicas: BTreeSet<ReplicaGroup>,
 }
 
 /// The reports of the nodes that responded.
@@ -68,8 +72,6 @@ pub struct ConfigurationChange {
     pub leave: Vec<Name>,
     /// Dead members to remove without handoff.
     pub remove: Vec<Name>,
-    /// Nodes that were never members and that hold an earlier cluster's data. They are recorded as removed.
-    pub abandon: Vec<Name>,
     /// Removes the members in `remove` even if acknowledged writes may be lost with them.
     pub accept_data_loss: bool,
     /// A bucket to create, or new settings for the existing bucket of that name.
@@ -187,13 +189,6 @@ impl ClusterConfiguration {
         let mut next = self.successor();
         next.apply_joins(&change.join, &reports)?;
         next.apply_departures(change, &reports)?;
-        for name in &change.abandon {
-            let removed = || ConfiguredMember {
-                status: RingStatus::Removed,
-                ..ConfiguredMember::new(name.clone(), Tokens::default())
-            };
-            next.members.entry(name.id()).or_insert_with(removed);
-        }
         // The reports were made under this configuration, so only this one can interpret them.
         let at_risk = self.partitions_at_risk(&change.remove, &reports);
         without_rule!(AssessRiskInReportedEpoch,
@@ -239,25 +234,6 @@ impl ClusterConfiguration {
         }
         next.id.set_digest(digest(&next));
         Ok(Some(next))
-    }
-
-    /// Returns the partitions that would lose a quorum of their copies if the members in `remove` were
-    /// removed. Copies on members that were removed earlier, and on replaced disks that are not synchronized
-    /// yet, also count as lost.
-    pub fn partitions_at_risk(&self, remove: &[Name], reports: &NodeReports) -> BTreeSet<u16> {
-        let removing: Vec<NodeId> =
-            remove.iter().map(Name::id).filter(|&id| self.is_current_member(id)).collect();
-        let is_at_risk = |&(group, placement): &(ReplicaGroup, &Placement)| {
-            let is_incomplete = |id| reports.get(id).is_some_and(|report| !self.is_complete(group, report));
-            let read_replicas = placement.read_replicas();
-            let lost = read_replicas
-                .iter()
-                .filter(|&id| removing.contains(id) || !self.is_current_member(*id) || is_incomplete(id));
-            read_replicas.iter().any(|id| removing.contains(id))
-                && self.uses_class(group.class)
-                && lost.count() >= read_replicas.len().min(self.needed_for_read(group, &QuorumRule::Majority))
-        };
-        self.placements().filter(is_at_risk).map(|(group, _)| group.partition).collect()
     }
 
     /// Returns true if `report` shows that its sender, a read replica of the group, has all of the group's

@@ -53,8 +53,14 @@ enum EncodedKeySpace {
         /// The targets that differ from the replicas. A replica is an index into the members.
         targets: Vec<(ReplicaGroup, Vec<usize>)>,
     },
-    /// Version 0.5. The fields that this version adds to a configuration belong in this variant.
+    /// Version 0.5.
     V0_5 {
+        key_space: KeySpace,
+        factors: BTreeMap<ReplicationClass, ReplicationFactor>,
+        targets: Vec<(ReplicaGroup, Vec<usize>)>,
+    },
+    /// Version 0.6. The fields that this version adds to a configuration belong in this variant.
+    V0_6 {
         key_space: KeySpace,
         factors: BTreeMap<ReplicationClass, ReplicationFactor>,
         targets: Vec<(ReplicaGroup, Vec<usize>)>,
@@ -85,6 +91,7 @@ impl From<ClusterConfiguration> for EncodedConfiguration {
             (ClusterVersion::V0_3, KeySpace::Integers) => EncodedKeySpace::Integers,
             (ClusterVersion::V0_4, key_space) => EncodedKeySpace::V0_4 { key_space, factors, targets },
             (ClusterVersion::V0_5, key_space) => EncodedKeySpace::V0_5 { key_space, factors, targets },
+            (ClusterVersion::V0_6, key_space) => EncodedKeySpace::V0_6 { key_space, factors, targets },
         };
         let parameters = EncodedParameters { partitions, partitioner, key_space, n };
         Self { id, parameters, members, voters, buckets, placements }
@@ -100,12 +107,14 @@ impl From<EncodedConfiguration> for ClusterConfiguration {
             EncodedKeySpace::Bytes | EncodedKeySpace::Integers => ClusterVersion::V0_3,
             EncodedKeySpace::V0_4 { .. } => ClusterVersion::V0_4,
             EncodedKeySpace::V0_5 { .. } => ClusterVersion::V0_5,
+            EncodedKeySpace::V0_6 { .. } => ClusterVersion::V0_6,
         };
         let key_space = match key_space {
             EncodedKeySpace::Bytes => KeySpace::Bytes,
             EncodedKeySpace::Integers => KeySpace::Integers,
             EncodedKeySpace::V0_4 { key_space, factors, targets }
-            | EncodedKeySpace::V0_5 { key_space, factors, targets } => {
+            | EncodedKeySpace::V0_5 { key_space, factors, targets }
+            | EncodedKeySpace::V0_6 { key_space, factors, targets } => {
                 classes.factors = factors;
                 placements.unpack_targets(targets, &Vec::from_iter(members.keys().copied()));
                 key_space

@@ -1,6 +1,5 @@
 //! The cluster configuration: the members, voters, buckets and replica placement at one epoch.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
@@ -168,36 +167,12 @@ impl ClusterConfiguration {
 
     /// Returns true if a node whose configuration is `current` should adopt this one.
     ///
-    /// A node adopts every descendant of its configuration. It adopts a configuration of another cluster only
-    /// if `current` is not [established](Self::established_cluster). For example, the first node of
-    /// a cluster may lose its disk and bootstrap a new single-node cluster. That node returns to the original
-    /// cluster when it hears of it.
-    ///
-    /// The other cluster must also rank higher: a decided configuration ranks above epoch 0, then several
-    /// members rank above one, and then the lower replication factor or cluster id wins. So when two single-node
-    /// clusters meet, exactly one adopts the other's configuration.
+    /// A node adopts every descendant of its configuration. A node that has no decided configuration also adopts
+    /// that of any cluster. The node then belongs to that cluster for as long as it keeps its data directory.
     pub fn supersedes(&self, current: &Self) -> bool {
-        let rank = |configuration: &Self| {
-            (
-                configuration.id.epoch() > 0,
-                configuration.members.len() > 1,
-                // A single node is most likely to have data if it forms a quorum by itself.
-                Reverse(configuration.parameters.initial_n.get()),
-                Reverse(configuration.id.cluster_id()),
-            )
-        };
-        let may_switch_cluster = current.established_cluster().is_none();
-        let is_other_cluster =
-            self.id.cluster_id().is_some() && self.id.cluster_id() != current.id.cluster_id();
+        let is_first_decided = current.id.cluster_id().is_none() && self.id.cluster_id().is_some();
         self.parameters.compare(&current.parameters).is_ok()
-            && (self.id.descends_from(&current.id)
-                || is_other_cluster && may_switch_cluster && rank(self) > rank(current))
-    }
-
-    /// Returns the cluster's id, once the cluster has had a second member. A node that has learned such a
-    /// configuration belongs to that cluster for as long as the node keeps its data directory.
-    pub fn established_cluster(&self) -> Option<u64> {
-        self.id.cluster_id().filter(|_| self.members.len() > 1)
+            && (is_first_decided || self.id.descends_from(&current.id))
     }
 
     /// Returns the id of this configuration, which includes its epoch.

@@ -24,6 +24,7 @@
 //! - `paxos`: how a configuration is decided. `voters` chooses the members that decide.
 //! - `configuration_id` and `rumor`: how configurations are compared and disseminated.
 //! - `acceptors`: the members that act as Paxos acceptors for linearizable registers.
+//! - `losses`: the partitions that lost data directories have destroyed, or that a removal would endanger.
 //!
 //! This crate is internal to chinwag, and has no stable API.
 
@@ -35,6 +36,7 @@ mod classes;
 mod compat;
 mod configuration;
 mod configuration_id;
+mod losses;
 mod next_move;
 mod paxos;
 mod placement;

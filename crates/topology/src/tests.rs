@@ -198,6 +198,21 @@ fn unsafe_and_invalid_changes_are_rejected() {
 }
 
 #[test]
+fn removal_counts_the_fallbacks_that_may_hold_a_sloppy_write() {
+    let mut cluster = TestCluster::uniform(6);
+    let one = cluster.stop(&[0]);
+    assert_eq!(cluster.clone().decide(&one), Ok(true));
+    let two = cluster.stop(&[0, 1]);
+    let has_dead_primary = |(_, placement): &(ReplicaGroup, &Placement)| {
+        placement.contains(name(0).id()) || placement.contains(name(1).id())
+    };
+    let at_risk = cluster.configuration.placements().filter(has_dead_primary);
+    let expected = ChangeError::DataLoss(at_risk.map(|(group, _)| group.partition).collect());
+    assert_eq!(cluster.decide(&two), Err(expected.clone()));
+    assert_eq!(cluster.decide(&one), Err(expected), "the other node is down");
+}
+
+#[test]
 fn voters_are_odd_in_number_spread_over_zones_and_kept_while_down() {
     let counts =
         [1, 2, 3, 4, 5, 14, 15].map(|members| TestCluster::uniform(members).configuration.voters().count());
@@ -224,7 +239,7 @@ fn joining_node_becomes_voter_only_after_streaming() {
 }
 
 #[test]
-fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
+fn only_a_node_without_a_decided_configuration_adopts_another_cluster() {
     let single_node = |number| {
         ClusterConfiguration::bootstrap(
             parameters(256, 3),
@@ -237,12 +252,14 @@ fn single_node_cluster_yields_to_larger_cluster_and_ties_are_broken() {
     let a = single_node(0);
     let b = single_node(1);
     let three = TestCluster::uniform(3).configuration;
-    assert_ne!(a.supersedes(&b), b.supersedes(&a));
-    for [mut unreplicated, other] in [[a.clone(), b.clone()], [b, a.clone()]] {
-        unreplicated.parameters = parameters(256, 1);
-        assert!(unreplicated.supersedes(&other) && !other.supersedes(&unreplicated));
-    }
-    assert!(three.supersedes(&a) && !a.supersedes(&three));
+    assert!(!a.supersedes(&b) && !b.supersedes(&a));
+    assert!(!three.supersedes(&a) && !a.supersedes(&three));
+    let listed = ClusterConfiguration::from_member_list(
+        parameters(256, 3),
+        Vec::new(),
+        [(name(1), Tokens::default())],
+    );
+    assert!(a.supersedes(&listed) && a.supersedes(&ClusterConfiguration::empty(parameters(256, 3))));
 }
 
 /// Asserts that `is_violated` returns false with `rule` enabled and true with it disabled.

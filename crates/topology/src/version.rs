@@ -30,6 +30,10 @@ pub enum Capability {
     Erasure,
     /// A node reports the sizes of its buckets and its free disk space.
     Sizes,
+    /// A node creates a cluster on request, and only then.
+    Init,
+    /// A node knows which replicas it has lost with its data directory, and accepts their loss on request.
+    LostDirectories,
 }
 
 impl Capability {
@@ -46,6 +50,7 @@ impl Capability {
             | Self::Announcements
             | Self::Erasure
             | Self::Sizes => ClusterVersion::V0_5,
+            Self::Init | Self::LostDirectories => ClusterVersion::V0_6,
         }
     }
 }
@@ -67,13 +72,15 @@ pub enum ClusterVersion {
     V0_4,
     /// Release 0.5.
     V0_5,
+    /// Release 0.6.
+    V0_6,
 }
 
 impl ClusterVersion {
-    /// The oldest version that this build supports, which is that of the previous release.
+    /// The oldest version that this build supports.
     pub const OLDEST: Self = Self::V0_4;
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::V0_5;
+    pub const NEWEST: Self = Self::V0_6;
 
     /// Returns true if the nodes of a cluster with this version may use `capability`.
     pub fn supports(self, capability: Capability) -> bool {
@@ -86,6 +93,7 @@ impl ClusterVersion {
             Self::V0_3 => 2,
             Self::V0_4 => 3,
             Self::V0_5 => 4,
+            Self::V0_6 => 5,
         }
     }
 
@@ -94,7 +102,8 @@ impl ClusterVersion {
         match level {
             ..=2 => Self::V0_3,
             3 => Self::V0_4,
-            4.. => Self::V0_5,
+            4 => Self::V0_5,
+            5.. => Self::V0_6,
         }
     }
 }
@@ -105,6 +114,7 @@ impl fmt::Display for ClusterVersion {
             Self::V0_3 => "0.3",
             Self::V0_4 => "0.4",
             Self::V0_5 => "0.5",
+            Self::V0_6 => "0.6",
         })
     }
 }

@@ -1,5 +1,5 @@
-//! `chinwag cluster recover`: forced recovery after the loss of a majority of voters or of register replicas.
-//! Prints the consequences, and acts only with `--yes`.
+//! `chinwag cluster recover`: forced recovery after the loss of a majority of voters, of register replicas, or of all
+//! replicas of a partition. Prints the consequences, and acts only with `--yes`.
 
 use super::status;
 use crate::cli::connection::ConnectionArgs;
@@ -24,7 +24,11 @@ higher than all versions issued before.
 If a removed node still has its data directory, start that node first. The recovery uses its
 registers only if the node is running.";
 
-/// Force recovery after the permanent loss of a majority of voters
+const PARTITION_RECOVERY_WARNING: &str = "\
+The partitions continue without their data, so their keys read as absent until you restore a backup.
+If the old data directories still exist, start the nodes with those directories instead.";
+
+/// Force recovery after the permanent loss of a majority of voters, or of data
 ///
 /// The voters are the members that decide changes to the cluster's configuration. No change can be committed
 /// without a majority of them. Run this command against exactly one surviving node, which becomes the only
@@ -42,6 +46,12 @@ pub(crate) struct RecoverCommand {
     /// registers need this recovery.
     #[arg(long)]
     registers: bool,
+    /// Instead of the voters, recover partitions whose replicas have all lost their data directories
+    ///
+    /// The partitions serve requests again, without their data. `chinwag cluster status` reports when partitions
+    /// are lost.
+    #[arg(long, conflicts_with = "registers")]
+    partitions: bool,
     /// Confirm the recovery, which may permanently lose acknowledged changes
     #[arg(long)]
     yes: bool,
@@ -53,6 +63,9 @@ impl RecoverCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         if self.registers {
             return self.recover_registers().await;
+        }
+        if self.partitions {
+            return self.recover_partitions().await;
         }
         let client = self.connection.first_node_client()?;
         let mut status = client.admin().recover(true).await.map_err(admin_failed)?;
@@ -69,15 +82,20 @@ impl RecoverCommand {
         let client = self.connection.client()?;
         let partitions = client.admin().salvage_registers(!self.yes).await;
         client.close().await;
-        let count @ 1.. = partitions.map_err(admin_failed)?.len() else {
-            output::print_stderr(
-                "no registers are known to be lost\nhint: a loss is detected only after each replica has \
-                 responded or has been removed",
-            );
-            return Ok(Exit::NotFound);
-        };
+        let count @ 1.. = partitions.map_err(admin_failed)?.len() else { return Ok(none_lost("registers")) };
         output::print(&format!(
             "The registers of {count} partitions have lost too many replicas.\n{REGISTER_RECOVERY_WARNING}\n"
+        ))?;
+        Ok(self.conclude())
+    }
+
+    async fn recover_partitions(&self) -> Result<Exit, CliError> {
+        let client = self.connection.client()?;
+        let partitions = client.admin().accept_lost_partitions(!self.yes).await;
+        client.close().await;
+        let count @ 1.. = partitions.map_err(admin_failed)?.len() else { return Ok(none_lost("partitions")) };
+        output::print(&format!(
+            "All replicas of {count} partitions have lost their data directories.\n{PARTITION_RECOVERY_WARNING}\n"
         ))?;
         Ok(self.conclude())
     }
@@ -92,4 +110,12 @@ impl RecoverCommand {
         output::print_stderr("nothing was changed\nhint: pass --yes to start the recovery");
         Exit::Violation
     }
+}
+
+fn none_lost(subject: &str) -> Exit {
+    output::print_stderr(&format!(
+        "no {subject} are known to be lost\nhint: a loss is detected only after each replica has responded or has \
+         been removed"
+    ));
+    Exit::NotFound
 }

@@ -56,8 +56,8 @@ pub(crate) struct StatusCommand {
     /// Check once whether the node is safe to stop; this probes the links between all nodes
     #[arg(long, conflicts_with = "wait")]
     probe: bool,
-    /// Only check that the node has joined the cluster and knows the ring, without contacting its peers; for
-    /// readiness probes
+    /// Only check that the node is a member and has copied the data of a lost directory, without contacting its
+    /// peers; for readiness probes
     #[arg(long, conflicts_with_all = ["wait", "until_safe", "probe", "json"])]
     ready: bool,
     #[command(flatten)]

@@ -48,9 +48,8 @@ use crate::cli::unoptimized;
 /// keys are the flags' long names, with underscores in place of hyphens. SIGHUP reopens the log file, and
 /// reloads `log`, `log_file`, `seed_node` and `repair_bandwidth` from the --config file.
 ///
-/// A node with an empty data directory bootstraps a new cluster if it has no --seed-node. If it has seed
-/// nodes, it waits to join their cluster, with one exception. The node that is first in its own list of seeds
-/// bootstraps a new cluster if a majority of the seeds respond and none of them knows of an existing cluster.
+/// A node with an empty data directory waits until it finds a cluster through its --seed-node, or until
+/// `chinwag cluster init` creates one.
 ///
 /// The node runs until you press Ctrl-C, send SIGTERM or close its terminal. To keep the node running after
 /// the terminal closes, start it with `nohup`. A stopped node keeps its partitions. To decommission a node,
@@ -59,7 +58,8 @@ use crate::cli::unoptimized;
 #[command(after_long_help = "Examples:
   # Start the first node of a new cluster, with the HTTP API
   chinwag auth secret new --out cluster.secret
-  chinwag node --name a --http 127.0.0.1:8001
+  chinwag node --name a --http 127.0.0.1:8001 &
+  chinwag cluster init
 
   # Add a node to that cluster
   chinwag node --name b --listen 127.0.0.1:7002 --seed-node 127.0.0.1:7001
@@ -288,7 +288,6 @@ impl NodeCommand {
                 .map_err(NodeCommandError::from)
         };
         let gateway = listener.map(serve).transpose()?;
-        log_if_alone(&startup_config, &node);
         let memory = MemoryGovernor::new(startup_config.limits.memory, allocator::release_memory)
             .with_overhead_control(allocator::allow_overhead);
         let scaling = pod.map(|pod| pod.spawn(Client::in_process(node.in_process())));
@@ -348,21 +347,6 @@ fn persist_addresses(directory: &Path, config: &Config, advertise: Option<String
             %error,
             hint = "pass --listen again at the next start",
             "cannot save the node's addresses"
-        );
-    }
-}
-
-/// Logs a hint if the node is alone in a cluster of its own. A node started without `--seed-node` by mistake
-/// would otherwise look healthy while lacking the intended cluster's data.
-fn log_if_alone(config: &Config, node: &Node) {
-    let address = node.address();
-    if !config.more_seeds && node.members().len() == 1 && config.seeds.iter().all(|&seed| seed == address) {
-        tracing::info!(
-            hint = format!(
-                "start more nodes with --seed-node {address}, or restart this node with --seed-node to join \
-                 another cluster"
-            ),
-            "this node is the only member of its cluster"
         );
     }
 }

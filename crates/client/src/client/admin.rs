@@ -45,6 +45,20 @@ impl Client {
 }
 
 impl AdminClient<'_> {
+    /// Creates a cluster on the contact node, which the other waiting nodes then join. Returns false, and changes nothing,
+    /// if that node or a node that it knows already belongs to a cluster. Concurrent calls on nodes that reach each other
+    /// create one cluster. The timeout is 30 s, whatever the client's timeout is.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Unavailable`] if a seed of the contact node has not responded within about 5 s; the message names the
+    /// seed, and nothing was changed. Another [`RequestError`] if the contact node does not respond. A retry is safe.
+    pub async fn init_cluster(self) -> Result<bool, RequestError> {
+        match self.client.send(Request::Init, RECONFIGURATION_TIMEOUT).await? {
+            Response::Initialized { created } => Ok(created),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
     /// Returns the cluster's status, which the contact node collects from all members. The status shows the cluster's
     /// [health](ClusterStatus::health), and never reports that a node is safe to stop.
     ///
@@ -105,8 +119,8 @@ impl AdminClient<'_> {
         }
     }
 
-    /// Checks that the contact node has joined the cluster and has confirmed that its configuration is
-    /// current. The node does not contact its peers for this check.
+    /// Checks that the contact node is a member of a cluster, and has copied the data that it has lost with a data
+    /// directory. The node does not contact its peers for this check.
     ///
     /// # Errors
     /// [`ErrorCode::Unavailable`] with the reason if the node is not ready, or another [`RequestError`] if
@@ -188,6 +202,20 @@ impl AdminClient<'_> {
     /// node does not. Some registers may have been recovered; a retry is safe.
     pub async fn salvage_registers(self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
         match self.client.send(Request::Salvage { dry_run }, RECONFIGURATION_TIMEOUT).await? {
+            Response::Salvage(partitions) => Ok(partitions),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Lets the partitions whose replicas have all lost their data directories serve requests again, without that data,
+    /// and returns those partitions. With `dry_run`, only finds the partitions. The timeout is 30 s, whatever the client's
+    /// timeout is.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Unknown`] if a replica does not respond, or another [`RequestError`] if the contact node does not. The
+    /// loss of some partitions may have been accepted; a retry is safe.
+    pub async fn accept_lost_partitions(self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
+        match self.client.send(Request::AcceptLostPartitions { dry_run }, RECONFIGURATION_TIMEOUT).await? {
             Response::Salvage(partitions) => Ok(partitions),
             other => Err(unexpected_response(other)),
         }

@@ -136,7 +136,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         }
         PeerRequest::Reclamation { .. } => (Cluster, "ask whether space can be reclaimed".to_owned()),
         PeerRequest::VoteWatermark { .. } => (Cluster, "check for a disk rollback".to_owned()),
-        PeerRequest::AbandonVersions { .. } | PeerRequest::Salvage(_) => {
+        PeerRequest::AbandonVersions { .. } | PeerRequest::Salvage(_) | PeerRequest::AcceptLostGroups(_) => {
             (Cluster, "accept a data loss".to_owned())
         }
         PeerRequest::CheckWritable
@@ -149,6 +149,8 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::Links
         | PeerRequest::LastMeasuredLinks
         | PeerRequest::Origin { .. }
+        | PeerRequest::InitState
+        | PeerRequest::LostReplicas
         | PeerRequest::Settings => (Cluster, "request the node's status".to_owned()),
         PeerRequest::AccessPolicy { .. } => (Cluster, "exchange roles and credentials".to_owned()),
     }
@@ -164,6 +166,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         PeerResponse::Incomplete(state) => {
             format!("has {}, but is still catching up", versions(&state, names))
         }
+        PeerResponse::LostReplica(state) => format!("has {}, but has lost its disk", versions(&state, names)),
         PeerResponse::Same | PeerResponse::StateWithClock(None, _) => "has the same version".to_owned(),
         PeerResponse::HintsStored(is_stored) if is_stored.contains(&false) => {
             "error: rejected a hint".to_owned()
@@ -219,6 +222,8 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         | PeerResponse::Erased(_)
         | PeerResponse::Links(_)
         | PeerResponse::Origin(_)
+        | PeerResponse::InitState(_)
+        | PeerResponse::LostReplicas(_)
         | PeerResponse::ResponseDropped
         | PeerResponse::AccessPolicy(_) => "report the node's status".to_owned(),
     }

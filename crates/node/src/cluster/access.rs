@@ -52,7 +52,7 @@ pub(crate) struct AccessControl {
 struct PolicyState {
     policy: Arc<AccessPolicy>,
     fingerprint: Fingerprint,
-    /// The cluster to which `has_caught_up` and `exchanged` refer. A node that is alone can switch clusters.
+    /// The cluster to which `has_caught_up` and `exchanged` refer. It is `None` until the node has joined one.
     cluster: Option<u64>,
     has_caught_up: bool,
     exchanged: BTreeMap<NodeId, PeerPolicy>,
@@ -174,6 +174,12 @@ impl AccessControl {
         let mut unconfirmed_nodes: Vec<_> = unconfirmed.map(|&node| view.name(node)).collect();
         unconfirmed_nodes.sort_unstable();
         Ok(PolicyChangeReport { unconfirmed_nodes })
+    }
+
+    /// Fails if the cluster is known to have roles or credentials, and this node cannot check them yet.
+    pub(crate) fn check_ready(&self) -> Result<(), ErrorResponse> {
+        let is_unused = self.was_readable && self.state.lock().policy.is_empty();
+        if is_unused { Ok(()) } else { self.authorizer.policy().map(drop) }
     }
 
     fn check_caught_up(&self) -> Result<(), ErrorResponse> {

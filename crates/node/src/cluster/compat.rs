@@ -7,7 +7,7 @@ use chinwag_consensus::{PaxosRequest, PaxosResponse};
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_protocol::{PeerCluster, protocol_level};
-use chinwag_topology::ClusterVersion;
+use chinwag_topology::{Capability, ClusterVersion};
 
 use super::view::ClusterView;
 use super::wire::{PeerRequest, PeerResponse};
@@ -29,6 +29,9 @@ impl LeveledResponse for PeerResponse {
             Self::Voted(PaxosResponse::Promise(Some((_, accepted)))) if accepted.version() > requester => {
                 Some(Self::failed("the voter has accepted a later cluster version"))
             }
+            Self::LostReplica(state) if !requester.supports(Capability::LostDirectories) => {
+                Some(Self::Incomplete(state.clone()))
+            }
             _ => None,
         }
     }
@@ -46,6 +49,10 @@ impl Peers {
             | PeerRequest::Vote { request: PaxosRequest::Accept(_, configuration), .. } => {
                 configuration.version()
             }
+            PeerRequest::InitState => Capability::Init.since(),
+            PeerRequest::LostReplicas | PeerRequest::AcceptLostGroups(_) => {
+                Capability::LostDirectories.since()
+            }
             _ => return Ok(()),
         };
         self.connections.open(address, CallKind::Introduction).await?;
@@ -57,14 +64,14 @@ impl Peers {
 
     /// Fails if the peer that has opened `connection` is too old for this node's cluster.
     ///
-    /// The check passes if the cluster is not established, because this node may have lost its data directory and
+    /// The check passes if this node has no decided configuration, because it may have lost its data directory and
     /// may have to adopt the peer's cluster. The check also passes for a peer of another cluster, which this node
     /// must identify.
     pub(crate) fn check_inbound_level(&self, connection: &quinn::Connection) -> Result<(), ErrorResponse> {
         let configuration = &self.view().configuration;
         let version = configuration.version();
         if protocol_level(connection) >= Some(version.protocol_level())
-            || configuration.established_cluster().is_none()
+            || configuration.id().cluster_id().is_none()
             || PeerCluster::of(connection) == PeerCluster::Other
         {
             return Ok(());

@@ -115,12 +115,6 @@ impl Peers {
         self.own_seeds.lock().insert(seed);
     }
 
-    /// Returns true if the first seed is this node.
-    pub(super) fn is_first_seed(&self) -> bool {
-        let others = self.other_seeds();
-        self.seeds.lock().first().is_some_and(|first| !others.contains(first))
-    }
-
     /// Returns the known seeds, except those that are this node.
     pub(super) fn other_seeds(&self) -> Vec<Option<SocketAddr>> {
         let advertised = self.view().address(self.me);

@@ -1,6 +1,7 @@
 //! Typed RPCs to peers, with one method per request. The methods decode responses and classify errors;
 //! callers choose the peer. Requests that carry an epoch tag are in `replica_rpc`.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,14 +16,14 @@ use chinwag_protocol::listing::KeySelector;
 use chinwag_protocol::staleness::StaleReads;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{BucketId, ReplicaClocks};
-use chinwag_topology::{Epoch, ReplicaGroup};
+use chinwag_topology::{Capability, Epoch, ReplicaGroup};
 use tokio::time::{Instant, timeout_at};
 
 use super::Peers;
 use super::links::{LinkCheck, LinkReport};
 use super::wire::{
-    AcknowledgementReport, ClockReading, MissedWrites, NodeSettings, NodeSizes, PeerRequest, PeerResponse,
-    RespReport, ScanRequest, StorageUsage,
+    AcknowledgementReport, ClockReading, InitState, MissedWrites, NodeSettings, NodeSizes, PeerRequest,
+    PeerResponse, RespReport, ScanRequest, StorageUsage,
 };
 use crate::cluster_time::TimeResponse;
 use crate::transport::data::{CONNECT_TIMEOUT, CallKind, PeerConnectionError, RawResponseHandler};
@@ -108,6 +109,9 @@ impl RpcError {
             | PeerResponse::HotKeys(_)
             | PeerResponse::Sizes(_)
             | PeerResponse::Erased(_)
+            | PeerResponse::InitState(_)
+            | PeerResponse::LostReplicas(_)
+            | PeerResponse::LostReplica(_)
             | PeerResponse::Time(_) => Self::NoResponse("unexpected response type from the peer".to_owned()),
         }
     }
@@ -296,6 +300,38 @@ impl Peers {
     /// Tells a peer that an operator accepts the loss of register state in the replica groups `groups`.
     pub(crate) async fn salvage(&self, node: NodeId, groups: &[ReplicaGroup]) -> Result<(), RpcError> {
         self.send_and_wait(node, &PeerRequest::Salvage(groups.to_vec())).await.map(drop)
+    }
+
+    /// Tells a peer that an operator accepts the loss of the replica groups `groups`.
+    pub(crate) async fn accept_lost_groups(
+        &self,
+        node: NodeId,
+        groups: &BTreeSet<ReplicaGroup>,
+    ) -> Result<(), RpcError> {
+        match self.send_and_wait(node, &PeerRequest::AcceptLostGroups(groups.clone())).await? {
+            PeerResponse::Stored => Ok(()),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Fetches the replica groups that a peer has lost with its data directory. A peer of an earlier release knows of none.
+    pub(super) async fn lost_replicas(&self, node: NodeId) -> Result<BTreeSet<ReplicaGroup>, RpcError> {
+        let supported = self.supported_version_at(self.address(node)?);
+        if supported.is_some_and(|version| !version.supports(Capability::LostDirectories)) {
+            return Ok(BTreeSet::new());
+        }
+        match self.send_and_wait(node, &PeerRequest::LostReplicas).await? {
+            PeerResponse::LostReplicas(groups) => Ok(groups),
+            other => Err(RpcError::from_response(other)),
+        }
+    }
+
+    /// Asks the node at `address` whether it has a cluster or is about to create one.
+    pub(super) async fn init_state(&self, address: SocketAddr) -> Result<InitState, RpcError> {
+        match self.call_as(CallKind::Identification, address, &PeerRequest::InitState).await? {
+            PeerResponse::InitState(state) => Ok(state),
+            other => Err(RpcError::from_response(other)),
+        }
     }
 
     /// Requests the time from the node at `address`.

@@ -5,20 +5,21 @@
 //! Batches become durable in order, so nothing is acknowledged or reported under a configuration before that
 //! configuration is durable.
 //!
-//! Reading order: the `chinwag-topology` crate (the rules), this module, `propose`, `lifecycle` (bootstrap
-//! and decommission), and `controller` (automatic joins and rebalancing). `acceptors` decides when this node
-//! may vote on registers, `rollback` detects a rolled-back data directory, and `survivors` detects a cluster
-//! that was bootstrapped twice. `other_clusters` keeps clusters with the same secret apart.
+//! Reading order: the `chinwag-topology` crate (the rules), this module, `propose`, `init` (the creation of a
+//! cluster), `lifecycle` (startup and decommission), and `controller` (automatic joins and rebalancing). `acceptors`
+//! decides when this node may vote on registers, `rollback` detects a rolled-back data directory, and
+//! `lost_directory` a lost one. `other_clusters` keeps clusters with the same secret apart.
 
 mod acceptors;
 mod controller;
 mod dissemination;
+mod init;
 mod lifecycle;
+mod lost_directory;
 pub(crate) mod other_clusters;
 mod persist;
 mod propose;
 mod rollback;
-pub(crate) mod survivors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -30,7 +31,6 @@ use std::time::Duration;
 use acceptors::AcceptorTracker;
 pub(crate) use acceptors::PendingAcceptor;
 use chinwag_membership::{Name, NodeId};
-use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use chinwag_storage::{AdmissionError, Store, WriteError};
 use chinwag_topology::{
@@ -40,6 +40,8 @@ use chinwag_topology::{
 use dissemination::Dissemination;
 use futures_util::future::join_all;
 pub(crate) use lifecycle::run;
+pub(crate) use lost_directory::LOST_PARTITIONS_HINT;
+use lost_directory::LostDirectory;
 use other_clusters::OtherClusters;
 use parking_lot::Mutex;
 pub(crate) use persist::{check_buckets, persist_configuration};
@@ -59,19 +61,13 @@ use crate::transport::endpoint::Endpoint;
 /// The timeout of configuration sync and vote requests.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The reason why this node must reject a read, whatever its replica holds.
+/// This node must reject a strict read, because it may have missed a configuration while it was down.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NotServingError {
-    /// Another node holds data of an earlier cluster to which this node belonged.
-    #[error(transparent)]
-    Survivors(ErrorResponse),
-    /// The read is strict, and this node may have missed a configuration while it was down.
-    #[error(
-        "the node's cluster configuration may be out of date: the node has not reached a majority \
-        of the voters since it started"
-    )]
-    Unconfirmed,
-}
+#[error(
+    "the node's cluster configuration may be out of date: the node has not reached a majority of the voters \
+     since it started"
+)]
+pub(crate) struct NotServingError;
 
 /// This node's part in the agreed cluster configuration: its votes on the next configuration, its progress
 /// under the current one, and its acceptor status for registers.
@@ -105,19 +101,21 @@ pub(crate) struct Topology {
     rollback: RollbackDetector,
     other_clusters: OtherClusters,
     endpoints: [Endpoint; 2],
-    survivors_changed: Notify,
+    /// Held while this node checks that it may create a cluster, and creates one.
+    initializing: tokio::sync::Mutex<()>,
+    lost_directory: LostDirectory,
     dissemination: Dissemination,
     reconcile_due: Notify,
 }
 
 impl Topology {
-    /// Creates the topology from the `voter_state` that was loaded from `store`.
+    /// Creates the topology from the `voter_state` and the `lost_replicas` that were loaded from `store`.
     pub(crate) fn new(
         config: Arc<Config>,
         context: Arc<NodeContext>,
         peers: Arc<Peers>,
         store: Arc<Store>,
-        voter_state: VoterState,
+        (voter_state, lost_replicas): (VoterState, BTreeSet<ReplicaGroup>),
         endpoints: [Endpoint; 2],
     ) -> Self {
         let me = peers.me;
@@ -135,7 +133,8 @@ impl Topology {
             rollback: RollbackDetector::new(&store),
             other_clusters: OtherClusters::default(),
             endpoints,
-            survivors_changed: Notify::new(),
+            initializing: tokio::sync::Mutex::default(),
+            lost_directory: LostDirectory::new(lost_replicas),
             dissemination: Dissemination::default(),
             reconcile_due: Notify::new(),
             peers,
@@ -187,10 +186,9 @@ impl Topology {
         group: ReplicaGroup,
         is_strict: bool,
     ) -> Result<bool, NotServingError> {
-        view.check_no_survivors().map_err(NotServingError::Survivors)?;
         without_rule!(ConfirmOnStartup, let is_strict = false);
         if is_strict && !self.is_confirmed() {
-            return Err(NotServingError::Unconfirmed);
+            return Err(NotServingError);
         }
         without_rule!(CountSyncedOnly, return Ok(true));
         Ok(self.store.synced_epoch(group).is_some() || !view.is_primary(group, self.me))
@@ -234,13 +232,13 @@ impl Topology {
             joins_manually: placement.joins_manually,
             incoming: self.incoming_groups(&view),
             acceptor_statuses: self.reported_statuses(&voter_state),
-            outgoing: BTreeSet::from_iter(self.outgoing_groups(&view).iter().map(|group| group.partition))
-                .len() as u64,
+            outgoing: count_partitions(self.outgoing_groups(&view)),
             keys: self.store.len(),
             hints: self.store.backlogs().iter().map(|it| it.hints).sum(),
             problem: self.problem(),
             supported_version: self.peers.supported_version,
             rejects_writes: self.store.admit().is_err_and(|error| error != AdmissionError::Busy),
+            lost_replicas: self.lost_replicas(),
         }
     }
 
@@ -280,22 +278,24 @@ impl Topology {
         }
         let before = voter_state.configuration.clone();
         let version = decided.id();
-        if version.cluster_id() != before.id().cluster_id() {
+        let is_first = version.cluster_id() != before.id().cluster_id();
+        if is_first {
             if let Err(error) = check_buckets(&self.config, &self.store, &before, decided) {
                 self.context.fail(NodeFailure::Rejected { reason: error.to_string(), hint: error.hint() });
                 return Ok(());
             }
             tracing::info!(
                 replication_factor = %decided.default_replication_factor(),
-                "adopted the configuration of cluster {:016x}",
+                "this node belongs to cluster {:016x}",
                 version.cluster_id().unwrap_or_default()
             );
         }
+        self.record_lost_replicas(&before, &learned)?;
         persist_configuration(&self.store, self.me, &before, &learned)?;
         *voter_state = learned;
         self.update_view(|view| view.with_configuration(decided.clone()));
-        if before.established_cluster() != decided.established_cluster() {
-            self.on_cluster_established();
+        if is_first {
+            self.name_cluster_in_handshakes();
         }
         self.disseminate();
         log_changes(&before, decided);
@@ -342,9 +342,6 @@ impl Topology {
             };
             configuration.as_ref().map(|it| self.learn(it)).transpose().ok()?;
             let own = self.peers.view().configuration.clone();
-            if report.configuration_id.cluster_id() == own.id().cluster_id() {
-                self.set_survivor(node, None);
-            }
             if is_last || !may_be_newer(own.id(), &report.configuration_id) {
                 if has_diverged(own.id(), &report.configuration_id) && self.diverged_peers.lock().insert(node)
                 {
@@ -374,7 +371,13 @@ impl Topology {
             let (responder, report) =
                 self.sync_configuration_at(CallKind::Request, self.peers.view().address(node)?).await?;
             let rejects_writes = report.problem.is_some() && self.peers.rejects_writes(node).await;
-            (responder == node).then_some(NodeReport { rejects_writes, ..report })
+            let has_incomplete_replica = report.incoming.values().any(|was_complete| !was_complete);
+            let lost_replicas = if has_incomplete_replica {
+                self.peers.lost_replicas(node).await.ok()?
+            } else {
+                BTreeSet::new()
+            };
+            (responder == node).then_some(NodeReport { rejects_writes, lost_replicas, ..report })
         };
         timeout(RPC_TIMEOUT, sync).await.ok()?
     }
@@ -426,6 +429,11 @@ fn may_be_newer(own: &ConfigurationId, theirs: &ConfigurationId) -> bool {
 pub(crate) fn has_diverged(own: &ConfigurationId, theirs: &ConfigurationId) -> bool {
     let both_know = *own != ConfigurationId::default() && *theirs != ConfigurationId::default();
     both_know && own != theirs && !own.descends_from(theirs) && !theirs.descends_from(own)
+}
+
+/// Counts the partitions of `groups`. A partition has one replica group for each replication factor.
+pub(crate) fn count_partitions(groups: impl IntoIterator<Item = ReplicaGroup>) -> u64 {
+    BTreeSet::from_iter(groups.into_iter().map(|it| it.partition)).len() as u64
 }
 
 /// Logs the differences between two configurations for the operator.

@@ -21,7 +21,6 @@ use chinwag_topology::{
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::topology::survivors::{self, Survivors};
 use crate::buckets::{Buckets, bucket_id};
 use crate::key_location::KeyLocation;
 
@@ -29,6 +28,10 @@ use crate::key_location::KeyLocation;
 /// it has not heard from them yet. Otherwise it would consider them down, act as their fallback without
 /// having their data, and report keys as missing.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
+
+/// The remedy for a node that knows of no cluster.
+pub(crate) const NO_CLUSTER_HINT: &str = "if the cluster exists, check that the node's volume is mounted at \
+    --data, and that its --seed-node is running. To create a new cluster, run `chinwag cluster init`";
 
 /// One member in the view.
 #[derive(Debug, Clone)]
@@ -49,8 +52,6 @@ pub(crate) struct ClusterView {
     /// All members known to gossip, whether or not they have joined the ring.
     pub(crate) members: BTreeMap<NodeId, KnownMember>,
     pub(crate) configuration: Arc<ClusterConfiguration>,
-    /// The nodes that hold data of an earlier cluster. This node serves no request while there are any.
-    pub(crate) survivors: Arc<Survivors>,
     /// The configuration's bucket table.
     buckets: Buckets,
     /// The ring, which determines the order of fallbacks. It is built when the first fallback is needed.
@@ -125,7 +126,6 @@ impl ClusterView {
         Self {
             members: BTreeMap::new(),
             configuration,
-            survivors: Arc::default(),
             buckets,
             ring: Arc::default(),
             me,
@@ -139,7 +139,6 @@ impl ClusterView {
         Self {
             members: self.members.clone(),
             grace_until: self.grace_until,
-            survivors: Arc::new(survivors::remaining(Survivors::clone(&self.survivors), &configuration)),
             ..Self::new(self.me, configuration)
         }
     }
@@ -176,7 +175,6 @@ impl ClusterView {
         Self {
             members,
             configuration: self.configuration.clone(),
-            survivors: self.survivors.clone(),
             buckets: self.buckets.clone(),
             ring: self.ring.clone(),
             me: self.me,
@@ -215,16 +213,10 @@ impl ClusterView {
         self.members.values().filter(is_live).map(|it| it.info.address).collect()
     }
 
-    /// Returns a copy of this view with other survivors.
-    pub(crate) fn with_survivors(&self, survivors: Arc<Survivors>) -> Self {
-        Self { survivors, ..self.clone() }
-    }
-
     /// The cluster's buckets. Every request for data starts here, and is rejected if this node cannot serve
     /// any.
     pub(crate) fn buckets(&self) -> Result<&Buckets, ErrorResponse> {
         self.check_has_cluster()?;
-        self.check_no_survivors()?;
         Ok(&self.buckets)
     }
 
@@ -246,20 +238,9 @@ impl ClusterView {
     pub(crate) fn check_has_cluster(&self) -> Result<(), ErrorResponse> {
         if self.configuration.members().is_empty() {
             return Err(ErrorResponse::unavailable("this node has not joined a cluster yet")
-                .with_hint("connect to another node, or check that this node's --seed-node is running"));
+                .with_hint(NO_CLUSTER_HINT));
         }
         Ok(())
-    }
-
-    /// Fails if another node holds data of an earlier cluster to which this node belonged.
-    pub(crate) fn check_no_survivors(&self) -> Result<(), ErrorResponse> {
-        let Some(survivor) = self.survivors.values().next() else { return Ok(()) };
-        Err(ErrorResponse::unavailable(format!(
-            "this node is rejecting requests, because its cluster appears to have been recreated empty \
-             by accident; node {} still has the original data",
-            survivor.name
-        ))
-        .with_hint("do not delete any data; run `chinwag cluster status` to compare the two clusters"))
     }
 
     /// Returns true if the bucket with this id was deleted.

@@ -1,6 +1,7 @@
 //! The peer protocol: the messages that nodes exchange. They are encoded with `chinwag_protocol::codec`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -120,7 +121,7 @@ pub enum PeerRequest {
     ChangedClocks(ClockRequest),
     /// Requests the state of the peer's links.
     Links,
-    /// Asks about the origin of the peer's cluster, which may be another one.
+    /// A request of release 0.5 or earlier, which this release rejects.
     Origin { from: NodeId },
     /// Like `Links`, but without new probes.
     LastMeasuredLinks,
@@ -144,6 +145,12 @@ pub enum PeerRequest {
     Sizes,
     /// Takes a part of a step of an erasure. The receiver checks that it is `member`.
     Erase { member: NodeId, request: Box<ErasureRequest> },
+    /// Asks whether the peer has a cluster or is about to create one, and which nodes it knows.
+    InitState,
+    /// Requests the replica groups that the peer has lost with its data directory.
+    LostReplicas,
+    /// Announces that an operator has accepted the loss of these replica groups.
+    AcceptLostGroups(BTreeSet<ReplicaGroup>),
 }
 
 impl PeerRequest {
@@ -450,7 +457,7 @@ pub enum PeerResponse {
     Coordinated(Result<PutResponse, ErrorResponse>),
     /// The state of the links to the other members.
     Links(BTreeMap<NodeId, LinkStatus>),
-    /// The response to `Origin`.
+    /// Keeps the position of the response to `Origin`. No node of this release sends this variant.
     Origin(ClusterOrigin),
     /// The request was executed, but its response was dropped, because too many large responses are waiting to be sent.
     ResponseDropped,
@@ -458,16 +465,28 @@ pub enum PeerResponse {
     HotKeys(HotKeyReport),
     Sizes(NodeSizes),
     Erased(Result<ErasureResponse, ErrorResponse>),
+    InitState(InitState),
+    LostReplicas(BTreeSet<ReplicaGroup>),
+    /// Like `Incomplete`, from a primary that has lost its replica with its data directory.
+    LostReplica(Arc<KeyState>),
 }
 
-/// The facts that tell whether one cluster can have replaced another.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The contents of [`PeerResponse::Origin`].
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct ClusterOrigin {
-    /// The time at which the cluster got its second member, in milliseconds since 1970. The time is 0 for a cluster
-    /// that version 0.2.0 has created.
-    pub established_ms: u64,
-    /// Whether a member with the requester's name is running in the responder's cluster.
-    pub has_namesake: bool,
+    established_ms: u64,
+    has_namesake: bool,
+}
+
+/// The response to [`PeerRequest::InitState`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct InitState {
+    pub(crate) node: NodeId,
+    pub(crate) has_cluster: bool,
+    /// Whether the node is checking that it may create a cluster.
+    pub(crate) is_initializing: bool,
+    /// The nodes that gossip considers alive, with their addresses.
+    pub(crate) known_nodes: BTreeMap<NodeId, SocketAddr>,
 }
 
 /// The writes that the result of one read lacked, according to the replicas that responded later.

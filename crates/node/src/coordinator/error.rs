@@ -1,6 +1,7 @@
 //! The reasons why a replica's response does not count towards a quorum.
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::wire::ErrorResponse;
 
 use crate::cluster::RpcError;
 use crate::replica::{ReplicaReadError, ReplicaWriteError};
@@ -26,10 +27,23 @@ pub(super) enum ReplicaError {
     /// The replica is a primary that is still streaming the partition.
     #[error("the replica is still receiving the partition's data")]
     Incomplete,
+    /// The replica is a primary that has lost its data directory, and has not copied the partition since.
+    #[error("the replica has lost its data directory")]
+    LostDirectory,
     /// The response does not fit the request.
     #[error("unexpected response type from the peer")]
     UnexpectedResponse,
     /// The replica did not respond before the request's deadline.
     #[error("request timed out")]
     TimedOut,
+}
+
+/// Returns the error for a read that has found nothing, and has heard from no primaries but the `lost` ones.
+pub(super) fn lost_replicas_error(lost: &[String]) -> ErrorResponse {
+    ErrorResponse::unavailable(format!(
+        "cannot determine whether the key exists: no replica with complete data responded, and each of these \
+         replicas has lost its data directory: {}",
+        lost.join(", ")
+    ))
+    .with_hint("start the nodes that are down, or run `chinwag cluster status` to see how to recover")
 }

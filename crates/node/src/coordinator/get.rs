@@ -20,6 +20,7 @@ use chinwag_topology::{Quorum, QuorumRequirement};
 use tokio::time::Instant;
 
 use super::bounded::{BoundedGet, level_for_bound};
+use super::error::lost_replicas_error;
 use super::hot_keys::KeyUse;
 use super::outcomes::Responder;
 use super::pending::{
@@ -247,6 +248,9 @@ impl Coordinator {
     /// Serves a get from the local replica only.
     fn get_local(&self, location: &KeyLocation, view: &ClusterView, responder: Responder) {
         let response = match self.replica.read_without_hints(&location.key) {
+            Ok(state) if state.siblings().is_empty() && self.topology.has_lost_replica(location.group) => {
+                Err(lost_replicas_error(&[view.name(self.peers.me)]))
+            }
             Ok(state) => self.build_get_response(
                 location,
                 view,

@@ -14,6 +14,7 @@ impl Coordinator {
         let bytes = match response {
             ReplicaResponse::State(state)
             | ReplicaResponse::IncompleteState(state)
+            | ReplicaResponse::LostState(state)
             | ReplicaResponse::StateWithClock(Some(state), _) => state.value_bytes(),
             ReplicaResponse::StateWithClock(None, _)
             | ReplicaResponse::SameState

@@ -163,6 +163,8 @@ pub(super) enum ReplicaResponse {
     SameState,
     /// The state at a primary that is still streaming the partition.
     IncompleteState(Arc<KeyState>),
+    /// The state at a primary that has lost its data directory, and has not copied the partition since.
+    LostState(Arc<KeyState>),
     /// The response to a session read: the state, unless it equals the coordinator's, and the replica clock
     /// of the key's group.
     StateWithClock(Option<Arc<KeyState>>, DotSet),

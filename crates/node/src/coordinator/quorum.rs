@@ -273,11 +273,16 @@ impl ReadQuorum {
         }
     }
 
-    /// Records the response of a primary that is still streaming the partition. The response does not count
-    /// yet.
-    pub(super) fn record_incomplete(&mut self, primary: NodeId, state: Arc<KeyState>) {
-        self.failed.push((primary, ReplicaError::Incomplete));
+    /// Records the response of a primary whose replica is incomplete, for `reason`. The response does not count yet.
+    pub(super) fn record_incomplete(&mut self, primary: NodeId, state: Arc<KeyState>, reason: ReplicaError) {
+        self.failed.push((primary, reason));
         self.incomplete.push((primary, state));
+    }
+
+    /// Returns the primaries that have responded, but have lost their data directories.
+    pub(super) fn lost_primaries(&self) -> impl Iterator<Item = NodeId> {
+        let is_lost = |(_, error): &&(NodeId, ReplicaError)| matches!(error, ReplicaError::LostDirectory);
+        self.failed.iter().filter(is_lost).map(|(primary, _)| *primary)
     }
 
     /// Returns true if the responses would be enough once the incomplete primaries have finished

@@ -1,6 +1,7 @@
 //! Node startup: opens the data directory, checks it against the configured cluster parameters, and loads the
 //! membership and voter state.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use chinwag_membership::{
 use chinwag_protocol::ClusterSecret;
 use chinwag_protocol::socket::canonical;
 use chinwag_storage::{ReplayedDirectory, Store, StoreOptions};
-use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, ClusterVersion, StorageId, VoterState};
+use chinwag_topology::{AcceptorStatuses, ClusterConfiguration, ReplicaGroup, VoterState};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::de::DeserializeOwned;
@@ -81,6 +82,7 @@ pub(super) struct StartupState {
     pub(super) store: Store,
     pub(super) membership: Membership,
     pub(super) voter_state: VoterState,
+    pub(super) lost_replicas: BTreeSet<ReplicaGroup>,
     /// The timeout for connecting to a peer's gossip endpoint, which equals the probe timeout.
     pub(super) dial_timeout: Duration,
     /// Whether [`skip_bootstrap`](Self::skip_bootstrap) was called.
@@ -168,15 +170,14 @@ async fn load(
         tokens: config.placement.tokens.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    match load_membership(config, &store, settings, record, listed, environment.supported_version(), rng)
-        .await
-    {
-        Ok((membership, voter_state)) => Ok(StartupState {
+    match load_membership(config, &store, settings, record, listed, rng).await {
+        Ok((membership, voter_state, lost_replicas)) => Ok(StartupState {
             cluster_time,
             hlc,
             store,
             membership,
             voter_state,
+            lost_replicas,
             dial_timeout,
             is_formed: false,
         }),
@@ -189,22 +190,19 @@ async fn load(
 }
 
 /// Checks the data directory against the configured cluster parameters, then loads the membership state
-/// machine and the voter state.
+/// machine, the voter state, and the replicas that were lost with an earlier directory.
 async fn load_membership(
     config: &mut Config,
     store: &Store,
     settings: ValidatedConfig,
     record: MemberRecord,
     listed: Option<Arc<ClusterConfiguration>>,
-    supported_version: ClusterVersion,
     rng: &mut StdRng,
-) -> Result<(Membership, VoterState), StartError> {
+) -> Result<(Membership, VoterState, BTreeSet<ReplicaGroup>), StartError> {
     let stored = decode_voter_state(store.metadata(metadata::VOTER_STATE)?)?;
-    let has_peers =
-        |state: &VoterState| state.configuration.id().epoch() > 0 && state.configuration.members().len() > 1;
-    // The stored parameters are binding only once data was written under them or another node has agreed to
-    // them.
-    let is_bound = store.stored_layout()?.has_records || stored.as_ref().is_some_and(has_peers);
+    // The stored parameters are binding only once data was written under them or a configuration was decided.
+    let is_bound = store.stored_layout()?.has_records
+        || stored.as_ref().is_some_and(|state| state.configuration.id().epoch() > 0);
     if let Some(stored_parameters) = read_metadata(store, metadata::CLUSTER_PARAMETERS)?.filter(|_| is_bound)
     {
         config.parameters.compare(&stored_parameters).map_err(StartError::ParameterMismatch)?;
@@ -220,14 +218,7 @@ async fn load_membership(
     let known = known_members(store)?;
     let before =
         stored.unwrap_or_else(|| VoterState::new(ClusterConfiguration::empty(config.parameters.clone())));
-    let first = first_configuration(
-        config,
-        &before.configuration,
-        listed,
-        storage_id,
-        supported_version,
-        known.is_empty(),
-    );
+    let first = listed_configuration(config, &before.configuration, listed);
     let mut voter_state = first.map_or_else(|| before.clone(), VoterState::new);
     voter_state.storage_id = storage_id;
     let statuses: AcceptorStatuses = read_metadata(store, metadata::ACCEPTOR_STATUSES)?.unwrap_or_default();
@@ -249,33 +240,28 @@ async fn load_membership(
     )?
     .with_previous_address(read_metadata(store, metadata::HOLDER_ADDRESS)?);
 
+    let mut lost_replicas: BTreeSet<_> = read_metadata(store, metadata::LOST_REPLICAS)?.unwrap_or_default();
+    // Release 0.5 may have run on this directory since, and does not update the record.
+    lost_replicas.retain(|&group| store.synced_epoch(group).is_none());
+
     drop(store.put_metadata(metadata::CLUSTER_PARAMETERS, &metadata::encode(&config.parameters))?);
     drop(store.put_metadata(metadata::STORAGE_ID, &metadata::encode(&storage_id))?);
     persist_configuration(store, config.name.id(), &before.configuration, &voter_state)?;
     store.barrier().await?;
-    Ok((membership, voter_state))
+    Ok((membership, voter_state, lost_replicas))
 }
 
-/// Returns the initial configuration of a node that knows of no decided one. It is built from the static
-/// member list, or bootstraps a single-node cluster if the node has no seeds and knows no peers.
-fn first_configuration(
+/// Returns the configuration of the static member list, if that replaces the `known` one.
+fn listed_configuration(
     config: &Config,
     known: &ClusterConfiguration,
     listed: Option<Arc<ClusterConfiguration>>,
-    storage_id: StorageId,
-    supported_version: ClusterVersion,
-    knows_no_peers: bool,
 ) -> Option<Arc<ClusterConfiguration>> {
-    if known.id().epoch() > 0 {
-        None
-    } else if !config.initial_members.is_empty() {
-        let listed = listed.unwrap_or_else(|| Arc::new(config.listed_configuration()));
-        (*listed != *known).then_some(listed)
-    } else {
-        let is_alone =
-            known.members().is_empty() && knows_no_peers && config.seeds.is_empty() && !config.more_seeds;
-        is_alone.then(|| Arc::new(config.bootstrap_configuration(storage_id, supported_version)))
+    if known.id().epoch() > 0 || config.initial_members.is_empty() {
+        return None;
     }
+    let listed = listed.unwrap_or_else(|| Arc::new(config.listed_configuration()));
+    (*listed != *known).then_some(listed)
 }
 
 fn read_metadata<T: DeserializeOwned>(store: &Store, name: &str) -> Result<Option<T>, StartError> {

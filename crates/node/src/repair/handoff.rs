@@ -3,6 +3,9 @@
 //! primary. After that, a new primary is in sync and an old one drops its replica. A node that has lost its
 //! disk or a record is restored in the same way.
 //!
+//! A node that lacks a group's data waits for a replica that has it, so that replicas which have all lost their data
+//! directories do not complete each other.
+//!
 //! An exchange counts only if the group's epoch tag, which both sides checked at the start, has not changed
 //! since. From that check on, both sides reject writes under earlier epochs, so no write can be acknowledged
 //! without the knowledge of a node that has finished streaming.
@@ -20,7 +23,7 @@ use chinwag_merkle::{Cutoff, ReplicaGroup};
 use chinwag_protocol::wire::RepairReport;
 use chinwag_safety::without_rule;
 use chinwag_storage::WriteError;
-use chinwag_topology::EpochTag;
+use chinwag_topology::{EpochTag, NodeReports};
 use futures_util::stream::{self, StreamExt};
 use tokio::time::timeout;
 
@@ -74,6 +77,9 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
     repair.context.run_until_cancelled(working).await;
 }
 
+/// For each replica group, the replicas that have its data. The list is empty if all of them were removed.
+type CopySources = BTreeMap<ReplicaGroup, Vec<NodeId>>;
+
 struct OwnershipHandoff<'a> {
     repair: &'a RepairService,
     groups: BTreeMap<ReplicaGroup, HandoffProgress>,
@@ -91,6 +97,9 @@ struct HandoffProgress {
     baseline: (EpochTag, u64),
     /// The primaries with which no complete exchange has been run yet.
     remaining: BTreeSet<NodeId>,
+    /// Whether this node is a [source](chinwag_topology::ClusterConfiguration::copy_sources), has exchanged the group with
+    /// one, or does not need the data.
+    has_data: bool,
 }
 
 impl OwnershipHandoff<'_> {
@@ -113,7 +122,7 @@ impl OwnershipHandoff<'_> {
             let current = peers.view();
             let batch =
                 batch.iter().copied().filter(|&group| current.epoch_tag(group) == view.epoch_tag(group));
-            let done = self.exchange(&view, &Vec::from_iter(batch)).await;
+            let done = self.exchange(&view, batch.collect()).await?;
             let synced_epoch = |&group: &ReplicaGroup| {
                 (group, view.must_keep(group, peers.me).then(|| view.placement(group).move_epoch()))
             };
@@ -133,17 +142,71 @@ impl OwnershipHandoff<'_> {
         Ok(())
     }
 
-    /// Exchanges `groups` with their primaries. Returns the groups that are finished.
-    async fn exchange(&mut self, view: &ClusterView, groups: &[ReplicaGroup]) -> Vec<ReplicaGroup> {
-        let RepairService { peers, store, .. } = self.repair;
-        let mut turns: Vec<BTreeMap<NodeId, Vec<ReplicaGroup>>> = Vec::new();
+    /// Starts or continues the handoff of `groups`. Removes the groups that have to wait for a source, and returns the
+    /// sources of those whose data this node still needs.
+    async fn prepare(&mut self, view: &ClusterView, groups: &mut Vec<ReplicaGroup>) -> CopySources {
+        let RepairService { peers, store, topology, .. } = self.repair;
+        let configuration = &view.configuration;
+        let own_report = NodeReports::from([(peers.me, topology.own_report())]);
         // A group without a primary cannot be handed off.
-        for &group in groups.iter().filter(|&&group| view.primaries(group).next().is_some()) {
+        groups.retain(|&group| view.primaries(group).next().is_some());
+        for &group in &*groups {
             let baseline = (view.epoch_tag(group), store.loss_count(group));
             if self.groups.get(&group).is_none_or(|progress| progress.baseline != baseline) {
-                self.groups
-                    .insert(group, HandoffProgress { baseline, remaining: self.required_peers(view, group) });
+                let remaining = self.required_peers(view, group);
+                self.groups.insert(group, HandoffProgress { baseline, remaining, has_data: false });
             }
+            let has_data = !view.must_keep(group, peers.me)
+                || configuration.copy_sources(group, &own_report).next().is_some();
+            self.groups.entry(group).and_modify(|progress| progress.has_data |= has_data);
+        }
+        let lacking = Vec::from_iter(groups.iter().copied().filter(|group| !self.groups[group].has_data));
+        let primaries = lacking.iter().flat_map(|&group| view.primaries(group));
+        let reports = topology.collect_reports(primaries.collect()).await;
+        let mut sources = CopySources::new();
+        for group in lacking {
+            if configuration.lacks_copy_source(group, &reports) {
+                groups.retain(|&other| other != group);
+                continue;
+            }
+            let found =
+                sources.entry(group).insert_entry(configuration.copy_sources(group, &reports).collect());
+            // An earlier exchange with a source may have taken place before that source had the data.
+            let others = found.get().iter().filter(|&&source| source != peers.me);
+            self.groups.entry(group).and_modify(|progress| progress.remaining.extend(others));
+        }
+        sources
+    }
+
+    /// Records the groups that were exchanged with one of their `sources`, and ends their state as lost replicas.
+    fn record_copies(&mut self, view: &ClusterView, sources: CopySources) -> Result<(), WriteError> {
+        let RepairService { peers, store, topology, .. } = self.repair;
+        let current = peers.view();
+        let mut copied = BTreeSet::new();
+        for (group, sources) in sources {
+            let Some(progress) = self.groups.get_mut(&group) else { continue };
+            // A source that has restarted since its report may have lost its directory.
+            let was_exchanged = |source: &NodeId| {
+                !progress.remaining.contains(source)
+                    && current.process_id(*source) == view.process_id(*source)
+            };
+            progress.has_data = (sources.is_empty() || sources.iter().any(was_exchanged))
+                && progress.baseline == (current.epoch_tag(group), store.loss_count(group));
+            copied.extend(progress.has_data.then_some(group));
+        }
+        topology.clear_lost_replicas(&copied)
+    }
+
+    /// Exchanges `groups` with their primaries. Returns the groups that are finished.
+    async fn exchange(
+        &mut self,
+        view: &ClusterView,
+        mut groups: Vec<ReplicaGroup>,
+    ) -> Result<Vec<ReplicaGroup>, WriteError> {
+        let RepairService { peers, store, .. } = self.repair;
+        let sources = self.prepare(view, &mut groups).await;
+        let mut turns: Vec<BTreeMap<NodeId, Vec<ReplicaGroup>>> = Vec::new();
+        for &group in &groups {
             // A group is exchanged with one peer after the other, so that its keys are copied only once. The
             // groups begin with different peers, so that all peers send at the same time.
             let mut remaining = Vec::from_iter(self.groups[&group].remaining.iter().copied());
@@ -158,7 +221,8 @@ impl OwnershipHandoff<'_> {
         for groups_by_peer in turns {
             self.exchange_concurrently(groups_by_peer).await;
         }
-        for &group in groups {
+        self.record_copies(view, sources)?;
+        for group in groups {
             if self.groups.get(&group).is_some_and(|progress| progress.remaining.is_empty())
                 && self.finish_copy(group)
             {
@@ -168,10 +232,11 @@ impl OwnershipHandoff<'_> {
         }
         let current_view = peers.view();
         let is_done = |group: &ReplicaGroup, progress: &mut HandoffProgress| {
-            progress.remaining.is_empty()
+            progress.has_data
+                && progress.remaining.is_empty()
                 && progress.baseline == (current_view.epoch_tag(*group), store.loss_count(*group))
         };
-        self.groups.extract_if(.., is_done).map(|(group, _)| group).collect()
+        Ok(self.groups.extract_if(.., is_done).map(|(group, _)| group).collect())
     }
 
     /// Ends the copy of `group`, if this node is copying it. Returns true if the exchanges must be repeated for watches.

@@ -90,6 +90,9 @@ impl ReplicaHandler {
             let (state, entry_hash) = self.replica.read(key, trace)?;
             (state, entry_hash, None)
         };
+        if self.topology.has_lost_replica(group) {
+            return Ok((PeerResponse::LostReplica(state), None));
+        }
         // Check completeness after the read, which may have found the record corrupt.
         if !self.topology.is_complete(view, group, options.is_strict)? {
             return Ok((PeerResponse::Incomplete(state), None));

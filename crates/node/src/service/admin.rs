@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use chinwag_membership::{Name, ReplicationFactor};
+use chinwag_membership::{Name, NodeId, ReplicationFactor};
 use chinwag_protocol::admin::{BucketSettings, RebalancePlan, ReplicationChange, RingChange};
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
-use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports};
+use chinwag_protocol::wire::{ErrorResponse, Response};
+use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports, ReplicaGroup};
 use tokio::time::timeout;
 
 use super::{NodeService, rebalance_plan};
@@ -20,7 +20,13 @@ use crate::cluster::view::ClusterView;
 impl NodeService {
     /// Proposes a ring change, unless it is a dry run, and returns the rebalance plan.
     pub(super) async fn change_ring(&self, request: &RingChange) -> Result<RebalancePlan, ErrorResponse> {
-        self.rebalance(request.dry_run, |view, _| to_configuration_change(view, request)).await
+        let plan = self.rebalance(request.dry_run, |view, _| to_configuration_change(view, request)).await?;
+        // The remaining replicas of a partition may all have lost their directories, which would block its move.
+        if !request.dry_run && !plan.partitions_at_risk.is_empty() {
+            self.accept_lost_partitions(|partition| plan.partitions_at_risk.contains(&partition), false)
+                .await?;
+        }
+        Ok(plan)
     }
 
     /// Like [`change_ring`](Self::change_ring), for the replication factor of a bucket's class.
@@ -114,14 +120,44 @@ impl NodeService {
             if primary == self.peers.me {
                 self.topology.accept_loss(&lost);
             } else if !matches!(timeout(PEER_TIMEOUT, self.peers.salvage(primary, &lost)).await, Ok(Ok(()))) {
-                return Err(ErrorResponse::unknown(format!(
-                    "node {} did not confirm the recovery",
-                    view.name(primary)
-                ))
-                .with_hint("the request is safe to repeat"));
+                return Err(unconfirmed_recovery(&view, primary));
             }
         }
-        Ok(lost.iter().map(|it| it.partition).collect::<BTreeSet<_>>().into_iter().collect())
+        Ok(partitions_of(&lost))
+    }
+
+    /// Lets the lost partitions that satisfy `is_selected` continue without their data. Returns those partitions.
+    pub(super) async fn accept_lost_partitions(
+        &self,
+        is_selected: impl Fn(u16) -> bool,
+        dry_run: bool,
+    ) -> Result<Vec<u16>, ErrorResponse> {
+        let (view, reports) = self.topology.collect_all_reports().await;
+        view.check_has_cluster()?;
+        let mut lost = view.configuration.lost_groups(&reports);
+        lost.retain(|group| is_selected(group.partition));
+        let primaries: BTreeSet<_> = lost.iter().flat_map(|&group| view.primaries(group)).collect();
+        for primary in primaries.into_iter().filter(|_| !dry_run) {
+            let is_confirmed = if primary == self.peers.me {
+                self.accept_lost_groups(&lost).await.is_ok()
+            } else {
+                matches!(
+                    timeout(PEER_TIMEOUT, self.peers.accept_lost_groups(primary, &lost)).await,
+                    Ok(Ok(()))
+                )
+            };
+            if !is_confirmed {
+                return Err(unconfirmed_recovery(&view, primary));
+            }
+        }
+        Ok(partitions_of(&lost))
+    }
+
+    /// Makes this node's lost replicas of `groups` ordinary incomplete replicas. Returns once that change is durable.
+    pub(super) async fn accept_lost_groups(&self, groups: &BTreeSet<ReplicaGroup>) -> Result<(), String> {
+        self.topology.clear_lost_replicas(groups).map_err(|error| error.to_string())?;
+        self.peers.view_changed.notify_one();
+        self.store.barrier().await.map_err(|error| error.to_string())
     }
 
     pub(super) fn buckets(&self) -> Result<Response, ErrorResponse> {
@@ -185,6 +221,16 @@ impl NodeService {
     }
 }
 
+fn unconfirmed_recovery(view: &ClusterView, node: NodeId) -> ErrorResponse {
+    ErrorResponse::unknown(format!("node {} did not confirm the recovery", view.name(node)))
+        .with_hint("the request is safe to repeat")
+}
+
+/// Returns the distinct partitions of `groups`, in order.
+fn partitions_of<'a>(groups: impl IntoIterator<Item = &'a ReplicaGroup>) -> Vec<u16> {
+    BTreeSet::from_iter(groups.into_iter().map(|group| group.partition)).into_iter().collect()
+}
+
 fn invalid(error: impl ToString) -> ErrorResponse {
     ErrorResponse::invalid(error.to_string())
 }
@@ -207,28 +253,10 @@ fn to_configuration_change(
         Some(known) => Ok((name, known.record.tokens.clone())),
         None => Err(ErrorResponse::from(ChangeError::NotWaiting(name))),
     };
-    let remove = names(&request.remove)?;
-    let is_survivor = |name: &&Name| view.survivors.contains_key(&name.id());
-    if let Some(name) = remove.iter().find(is_survivor).filter(|_| !request.data_is_lost) {
-        return Err(ErrorResponse::new(
-            ErrorCode::DataAtRisk,
-            format!(
-                "cannot remove {name}: this cluster was recreated, and has no copy of the node's older data"
-            ),
-        )
-        .with_hint(
-            "run `chinwag cluster status` for instructions to recover the data, or pass --data-is-lost to \
-             continue without it",
-        ));
-    }
-    let (abandon, remove) = remove
-        .into_iter()
-        .partition(|name| is_survivor(&name) && view.configuration.ring_status(name.id()).is_none());
     Ok(ConfigurationChange {
         join: names(&request.join)?.into_iter().map(with_tokens).collect::<Result<_, _>>()?,
         leave: names(&request.leave)?,
-        remove,
-        abandon,
+        remove: names(&request.remove)?,
         accept_data_loss: request.data_is_lost,
         ..ConfigurationChange::default()
     })

@@ -132,9 +132,10 @@ impl CoverageResult {
     pub(super) fn shortfall(&self, only: Option<u16>) -> Option<String> {
         let reasons = self.responses.iter().filter_map(|(&primary, response)| match response {
             Ok((_, incomplete)) if incomplete.is_empty() => None,
-            Ok(_) => {
-                Some(format!("; {} has just started or is still receiving data", self.view.name(primary)))
-            }
+            Ok(_) => Some(format!(
+                "; {} has just started, is still receiving data, or has lost its data directory",
+                self.view.name(primary)
+            )),
             Err(reason) => Some(format!("; {}: {reason}", self.view.name(primary))),
         });
         let mut lacking = self.without_quorum(only);

@@ -16,6 +16,7 @@ use chinwag_topology::ReplicaGroup;
 use super::NodeService;
 use crate::buckets::{Bucket, bucket_id};
 use crate::cluster::gossip;
+use crate::cluster::topology::count_partitions;
 use crate::cluster::wire::NodeSizes;
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::OutcomeCounters;
@@ -231,11 +232,6 @@ fn ring(service: &NodeService, metrics: &mut Vec<Metric>) {
     let outgoing = service.topology.outgoing_groups(&view);
     metrics.push(catalog::RING_PARTITIONS_OUTGOING.with_value(count_partitions(outgoing)));
     metrics.push(catalog::RING_KEYS_DROPPED.with_value(service.repair.counters.keys_dropped.value()));
-}
-
-/// Counts the partitions of `groups`. A partition has one replica group for each replication factor.
-pub(super) fn count_partitions(groups: impl IntoIterator<Item = ReplicaGroup>) -> u64 {
-    BTreeSet::from_iter(groups.into_iter().map(|it| it.partition)).len() as u64
 }
 
 fn registers(service: &NodeService, metrics: &mut Vec<Metric>) {

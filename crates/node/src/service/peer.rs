@@ -275,8 +275,15 @@ impl NodeService {
             PeerRequest::LastMeasuredLinks => self.spawn_handler(reply(), async |node| {
                 PeerResponse::Links(node.peers.report_links(LinkCheck::LastMeasured).await)
             }),
-            PeerRequest::Origin { from } => self.spawn_handler(reply(), async move |node| {
-                PeerResponse::Origin(node.topology.origin_for(from).await)
+            PeerRequest::Origin { .. } => {
+                send(PeerResponse::failed("this release no longer serves the request"))
+            }
+            PeerRequest::InitState => send(PeerResponse::InitState(self.topology.init_state())),
+            PeerRequest::LostReplicas => send(PeerResponse::LostReplicas(self.topology.lost_replicas())),
+            PeerRequest::AcceptLostGroups(groups) => self.spawn_handler(reply(), async move |node| {
+                node.accept_lost_groups(&groups)
+                    .await
+                    .map_or_else(PeerResponse::Failed, |()| PeerResponse::Stored)
             }),
             PeerRequest::HotKeys(bucket) => send(PeerResponse::HotKeys(self.own_hot_keys(bucket.as_deref()))),
             PeerRequest::Sizes => send(PeerResponse::Sizes(self.own_sizes())),

@@ -24,12 +24,11 @@ use chinwag_topology::{
 use self::certificates::CertificateProblems;
 use self::links::LinkReports;
 use super::NodeService;
-use super::metrics::count_partitions;
 use super::rebalance_plan::stalled_moves;
 use crate::cluster::levels::in_zone;
 use crate::cluster::links::LinkCheck;
-use crate::cluster::topology::has_diverged;
 use crate::cluster::topology::other_clusters::ForeignNode;
+use crate::cluster::topology::{count_partitions, has_diverged};
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{NodeSettings, StorageUsage};
 use crate::coordinator::StalenessCounts;
@@ -41,16 +40,10 @@ impl NodeService {
     pub(super) async fn status(&self, check: LinkCheck) -> Response {
         let (view, reports) = self.topology.collect_all_reports().await;
         let newest = &*view.configuration;
-        let (mut diverged, reports): (NodeReports, NodeReports) =
+        let (diverged, reports): (NodeReports, NodeReports) =
             reports.into_iter().partition(|(_, report)| has_diverged(newest.id(), &report.configuration_id));
         let mut foreign = self.topology.foreign_nodes();
         foreign.retain(|node| reports.keys().all(|&member| view.address(member) != Some(node.address)));
-        diverged.extend(
-            foreign
-                .iter()
-                .filter(|node| node.may_be_recreated)
-                .map(|node| (node.name.id(), node.report.clone())),
-        );
         let (staleness, settings, transfers, refusals, links, certificates) = tokio::join!(
             biased;
             self.staleness(&reports),
@@ -263,7 +256,7 @@ impl StatusSnapshot<'_> {
             None => NodeStatus::Waiting,
         };
         MemberStatus {
-            name: self.name(id),
+            name: self.view.name(id),
             status,
             is_voter: self.newest.voters().any(|it| it == id),
             zone: member
@@ -277,14 +270,6 @@ impl StatusSnapshot<'_> {
                 .map(|it| NodeUsage { keys: it.keys, hints: it.hints }),
             transfer: self.transfers.get(&id).cloned(),
         }
-    }
-
-    /// Returns the name of a node of this or another cluster.
-    fn name(&self, id: NodeId) -> String {
-        self.foreign
-            .iter()
-            .find(|node| node.name.id() == id)
-            .map_or_else(|| self.view.name(id), |node| node.name.to_string())
     }
 
     /// Returns the nodes that gossip considers alive and that have never been in the configuration.
@@ -320,6 +305,7 @@ impl StatusSnapshot<'_> {
         in_progress
             .extend(stalled_moves(self.newest, self.newest, &self.reports, |node| self.may_be_lost(node)));
         let joining = self.newest.automatic_joins(&self.reports);
+        let lost = self.newest.lost_groups(&self.reports);
         for id in self
             .newest
             .current_members()
@@ -333,8 +319,10 @@ impl StatusSnapshot<'_> {
                 in_progress.push(format!("{name} is about to join the ring"));
             } else if report.outgoing > 0 {
                 in_progress.push(format!("{name} is handing off {} partitions", report.outgoing));
-            } else if !is_rebalancing && !report.incoming.is_empty() {
-                let count = count_partitions(report.incoming.keys().copied());
+            } else if !is_rebalancing
+                && let count @ 1.. =
+                    count_partitions(report.incoming.keys().copied().filter(|group| !lost.contains(group)))
+            {
                 in_progress.push(format!("{name} is receiving {count} partitions"));
             }
             if let count @ 1.. =

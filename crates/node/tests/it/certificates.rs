@@ -57,6 +57,7 @@ async fn node_is_not_safe_to_stop_while_the_certificate_of_a_peer_has_expired() 
         };
         nodes.push(Node::start(config, &secret(), environment).await.unwrap());
     }
+    nodes[0].init_cluster().await.unwrap();
     until_converged(&Vec::from_iter(&nodes)).await;
     let status = async |index: usize| {
         Client::in_process(nodes[index].in_process()).admin().probed_status().await.unwrap()

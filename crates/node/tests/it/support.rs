@@ -97,11 +97,17 @@ pub(crate) fn quiet_config(name: &str, n: u8, seeds: &[&Node]) -> Config {
     config
 }
 
+/// Starts a node. A node without seeds creates a cluster, unless it has one.
 pub(crate) async fn start(config: Config, engine: Arc<dyn Engine>) -> Node {
     let mut seed = [0; 32];
     seed[..config.name.as_str().len()].copy_from_slice(config.name.as_str().as_bytes());
     let environment = Environment { seed, ..environment_with(engine) };
-    Node::start(config, &secret(), environment).await.unwrap()
+    let is_first = config.seeds.is_empty() && !config.more_seeds;
+    let node = Node::start(config, &secret(), environment).await.unwrap();
+    if is_first {
+        node.init_cluster().await.unwrap();
+    }
+    node
 }
 
 pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {

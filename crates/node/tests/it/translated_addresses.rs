@@ -71,5 +71,6 @@ async fn cluster_forms_although_the_seeds_are_not_the_advertised_addresses() {
     for node in &nodes {
         node.join(seeds.clone()).await;
     }
+    assert!(nodes[1].init_cluster().await.unwrap());
     until_converged(&Vec::from_iter(&nodes)).await;
 }

@@ -93,9 +93,12 @@ pub(super) fn log_request(
             change.join.join(", "),
             if change.dry_run { " (dry run)" } else { "" }
         )),
-        (Request::Recover { dry_run: true } | Request::Salvage { dry_run: true }, _) => {
-            Some("dry run".to_owned())
-        }
+        (
+            Request::Recover { dry_run: true }
+            | Request::Salvage { dry_run: true }
+            | Request::AcceptLostPartitions { dry_run: true },
+            _,
+        ) => Some("dry run".to_owned()),
         (Request::CreateBucket(bucket) | Request::SetBucket(bucket), _) => {
             Some(format!("bucket {}", bucket.name))
         }

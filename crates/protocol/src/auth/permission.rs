@@ -171,6 +171,8 @@ impl Request {
             Self::Recover { .. } => ("recover", Admin),
             Self::Upgrade => ("upgrade", Admin),
             Self::Salvage { .. } => ("salvage", Admin),
+            Self::Init => ("init", Admin),
+            Self::AcceptLostPartitions { .. } => ("accept-lost-partitions", Admin),
             Self::Access(_) => ("access-policy", Admin),
         }
     }

@@ -4,6 +4,7 @@ mod broken_links;
 mod copies;
 mod distant_node;
 mod forwarding;
+mod init;
 mod other_clusters;
 mod overload;
 mod queues;

@@ -14,6 +14,7 @@ mod erasure;
 mod killed_replica;
 mod late_clients;
 mod live_restore;
+mod lost_directories;
 mod outages;
 mod routing;
 mod sizes;

@@ -46,6 +46,7 @@ impl TestNet {
         Rc::new(Self { testbed: testbed.into(), rng: StdRng::seed_from_u64(1).into(), starts: 0.into() })
     }
 
+    /// Starts a node. A node without seeds creates a cluster, unless it has one.
     pub(crate) async fn start(self: &Rc<Self>, config: Config, engine: Arc<dyn Engine>) -> TestNode {
         self.start_with_clock(config, engine, ManualClock::off_by(0)).await
     }
@@ -89,7 +90,11 @@ impl TestNet {
         let base =
             self.testbed.borrow_mut().environment(config.name.as_str(), &mut self.rng.borrow_mut()).unwrap();
         let clock = manual.applied_to(base.clock);
+        let is_first = config.seeds.is_empty() && !config.more_seeds;
         let node = Node::start(config, &secret(), Environment { clock, engine, ..base }).await?;
+        if is_first {
+            node.init_cluster().await.unwrap();
+        }
         Ok(TestNode { node, net: self.clone() })
     }
 

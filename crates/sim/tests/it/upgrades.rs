@@ -36,6 +36,7 @@ impl Cluster {
         let mut cluster = Self { clients: nodes.connect().unwrap(), nodes, configure };
         for name in MEMBERS {
             cluster.start_node(name, release).await;
+            cluster.nodes.node("a").unwrap().init_cluster().await.unwrap();
         }
         cluster.wait_until_stable(release).await;
         cluster
@@ -200,7 +201,6 @@ async fn old_node_that_waits_to_join_is_excluded_by_the_new_version() {
     assert_eq!(cluster.nodes.node("d").unwrap().configuration().version(), V0_4);
 }
 
-/// Without a member list, the first seed bootstraps a cluster of its own before the other members find it.
 #[tokio::test(start_paused = true)]
 async fn upgraded_node_that_has_lost_its_disk_adopts_the_old_version() {
     for configure in [list_members, |_: &mut Config| ()] {

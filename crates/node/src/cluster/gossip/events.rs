@@ -81,7 +81,6 @@ impl GossipTask {
             }
             MembershipEvent::ReachedSelf { address } => {
                 self.peers.record_own_seed(address);
-                self.topology.wake();
                 return None;
             }
             MembershipEvent::SeedUnreachable { address, attempts } => {

@@ -1,20 +1,18 @@
-//! A node's lifecycle in the cluster: it bootstraps or joins a cluster, verifies that it missed no
-//! configuration, and finishes its decommission.
+//! A node's lifecycle in the cluster: it waits to join, verifies that it missed no configuration, and finishes its
+//! decommission.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use chinwag_topology::NodeReports;
-use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout};
 
 use super::Topology;
 use super::controller::TopologyController;
-use super::{RPC_TIMEOUT, dissemination, other_clusters, rollback, survivors};
-use crate::cluster::CallKind;
+use super::{dissemination, lost_directory, rollback};
+use crate::cluster::view::NO_CLUSTER_HINT;
 
 /// The initial pause between reconciliation passes while work is pending. The pause doubles up to
 /// `PAUSE_MAX`.
@@ -22,6 +20,8 @@ const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The pause between reconciliation passes while no work is pending.
 const PAUSE_IDLE: Duration = Duration::from_secs(10);
+/// A node that knows of no cluster logs a warning after this time, and then at growing intervals.
+const NO_CLUSTER_WARNING_AFTER: Duration = Duration::from_secs(10);
 /// A node that has learned of a cluster expects an inbound connection from a member within this time.
 const INBOUND_CHECK_AFTER: Duration = Duration::from_secs(10);
 
@@ -34,14 +34,14 @@ pub(crate) async fn run(topology: Arc<Topology>) {
             dissemination::spread_to_returned(&topology),
             run_lifecycle(&topology),
             rollback::run_detector(&topology),
-            survivors::watch(&topology),
-            other_clusters::learn_age(&topology),
+            lost_directory::track_recovery(&topology),
         )
     };
     topology.context.run_until_cancelled(tasks).await;
 }
 
 async fn run_lifecycle(topology: &Topology) {
+    wait_for_cluster(topology).await;
     if topology.peers.view().configuration.ring_status(topology.me).is_none() {
         let by = if topology.config.placement.joins_manually { " with `chinwag cluster join`" } else { "" };
         tracing::info!("waiting to be added to the ring{by}; this node owns no partitions yet");
@@ -50,14 +50,9 @@ async fn run_lifecycle(topology: &Topology) {
     let mut pause = PAUSE_FIRST;
     let mut inbound_check_at = Some(Instant::now() + INBOUND_CHECK_AFTER);
     loop {
-        let is_done = if topology.peers.view().configuration.members().is_empty() {
-            inbound_check_at = Some(Instant::now() + INBOUND_CHECK_AFTER);
-            bootstrap_cluster(topology).await;
-            false
-        } else {
+        let is_done =
             [confirm(topology).await, controller.reconcile(topology).await, finish_decommission(topology)]
-                == [true; 3]
-        };
+                == [true; 3];
         if inbound_check_at.take_if(|due| *due <= Instant::now()).is_some() {
             warn_if_unreachable(topology);
             warn_of_zone_mismatch(topology);
@@ -68,30 +63,22 @@ async fn run_lifecycle(topology: &Topology) {
     }
 }
 
-/// Bootstraps a cluster if this node is the first of its seeds, a majority of the seeds respond, and none
-/// knows of a cluster. Seeds that do not respond do not count: a first seed that lost its disk must not
-/// bootstrap again during a network partition.
-async fn bootstrap_cluster(topology: &Topology) {
-    if !topology.peers.is_first_seed() {
-        return;
-    }
-    let others = topology.peers.other_seeds();
-    let sync = |&seed| async move {
-        timeout(RPC_TIMEOUT, topology.sync_configuration_at(CallKind::Introduction, seed)).await.ok()?
-    };
-    let responses = join_all(others.iter().flatten().map(sync)).await;
-    // Several seeds may lead to the same node.
-    let responders =
-        BTreeSet::from_iter(responses.iter().flatten().map(|(node, _)| *node).chain([topology.me]));
-    let silent = others.len() - responses.iter().flatten().count();
-    let is_majority = responders.len() > silent;
-    if is_majority && topology.peers.view().configuration.members().is_empty() {
-        let versions = responses.iter().flatten().map(|(_, report)| report.supported_version);
-        let version = versions.fold(topology.peers.supported_version, Ord::min);
-        let initial = topology.config.bootstrap_configuration(topology.storage_id(), version);
-        if let Err(error) = topology.learn(&Arc::new(initial)) {
-            tracing::warn!(%error, "failed to bootstrap a cluster");
+/// Waits until this node knows of a cluster, and logs what it waits for.
+async fn wait_for_cluster(topology: &Topology) {
+    const MESSAGE: &str = "the data directory belongs to no cluster; waiting to join one";
+    let has_cluster = || !topology.peers.view().configuration.members().is_empty();
+    let joined = async || {
+        while !has_cluster() {
+            topology.reconcile_due.notified().await;
         }
+    };
+    if !has_cluster() {
+        tracing::info!(hint = NO_CLUSTER_HINT, "{MESSAGE}");
+    }
+    let mut pause = NO_CLUSTER_WARNING_AFTER;
+    while timeout(pause, joined()).await.is_err() {
+        tracing::warn!(hint = NO_CLUSTER_HINT, "{MESSAGE}");
+        pause = pause.saturating_mul(4);
     }
 }
 

@@ -76,11 +76,6 @@ pub(crate) fn persist_configuration(
 /// each describe a bucket's kind and N.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BucketCheckError {
-    #[error(
-        "the data directory contains registers of another cluster, and registers cannot be merged into this \
-         cluster"
-    )]
-    ForeignRegisters,
     #[error("this node has n = {own}, but the cluster was created with {cluster}")]
     DefaultClass { own: ReplicationFactor, cluster: ReplicationFactor },
     #[error(
@@ -98,7 +93,7 @@ impl BucketCheckError {
     /// Returns a suggested remedy, if one is known.
     pub(crate) fn hint(&self) -> Option<String> {
         let hint = match self {
-            Self::ForeignRegisters | Self::StoredKeys { .. } => {
+            Self::StoredKeys { .. } => {
                 "check --seed-node and --data. Keep this data directory, which may hold the only copy of its data, \
                  and use a new directory to join this cluster"
             }
@@ -117,7 +112,7 @@ impl BucketCheckError {
 }
 
 /// Fails if a bucket of the cluster has another kind than this node's settings, or another kind or replication class
-/// than its stored keys, or if the data directory holds registers of another cluster.
+/// than its stored keys.
 pub(crate) fn check_buckets(
     config: &Config,
     store: &Store,
@@ -131,10 +126,6 @@ pub(crate) fn check_buckets(
     let written = buckets_of(before);
     let buckets = buckets_of(after);
     let describe = |bucket: &Bucket| format!("kind {} and n {}", bucket.kind, bucket.replication_factor(n));
-    let is_continuation = after.id() == before.id() || after.id().descends_from(before.id());
-    if !is_continuation && before.id().epoch() > 0 && !store.registers().groups()?.is_empty() {
-        return Err(BucketCheckError::ForeignRegisters);
-    }
     let StoredLayout { has_records, buckets_in_use: with_keys } = store.stored_layout()?;
     let [own, cluster] = [before, after].map(|configuration| configuration.parameters().initial_n);
     if own != cluster && has_records {

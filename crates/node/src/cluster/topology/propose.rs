@@ -152,9 +152,10 @@ impl Topology {
     }
 
     /// Disaster recovery: makes this node the only voter, starting from the newest configuration that any
-    /// reachable node has. If no node has one, this node bootstraps a cluster.
+    /// reachable node has.
     pub(crate) async fn recover(&self, dry_run: bool) -> Result<(), ErrorResponse> {
         let (view, reports) = self.collect_all_reports().await;
+        view.check_has_cluster()?;
         let newest = &view.configuration;
         let identity = self.voter_state.lock().storage_id;
         if newest.has_majority(&reports) {
@@ -163,9 +164,6 @@ impl Topology {
             ));
         }
         let recovered = match newest.ring_status(self.me) {
-            _ if newest.members().is_empty() => {
-                self.config.bootstrap_configuration(identity, self.peers.supported_version)
-            }
             Some(RingStatus::Active | RingStatus::Leaving) => {
                 newest.recovered(self.me, identity, self.context.with_rng(|rng| rng.random()))
             }

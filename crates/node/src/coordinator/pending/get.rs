@@ -19,7 +19,8 @@ use super::{
 };
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget};
 use crate::cluster::wire::ReadOptions;
-use crate::coordinator::error::ReplicaError;
+use crate::coordinator::error::{ReplicaError, lost_replicas_error};
+use crate::coordinator::names;
 use crate::coordinator::quorum::{ReadQuorum, ReplicaResult};
 use crate::coordinator::read_policy::{ReadPurpose, SpareReplicas};
 use crate::coordinator::session::SessionRead;
@@ -93,7 +94,10 @@ impl<A> PendingGet<A> {
             Ok(ReplicaResponse::State(state)) => Ok(state),
             Ok(ReplicaResponse::SameState) => read_quorum.first().ok_or(ReplicaError::UnexpectedResponse),
             Ok(ReplicaResponse::IncompleteState(state)) => {
-                return read_quorum.record_incomplete(target.replica, state);
+                return read_quorum.record_incomplete(target.replica, state, ReplicaError::Incomplete);
+            }
+            Ok(ReplicaResponse::LostState(state)) => {
+                return read_quorum.record_incomplete(target.replica, state, ReplicaError::LostDirectory);
             }
             Ok(ReplicaResponse::StateWithClock(state, clock)) => {
                 match state.or_else(|| read_quorum.first()) {
@@ -134,10 +138,8 @@ impl<A> PendingGet<A> {
         if let Some(responder) = self.client.responder.take_if(|_| has_quorum) {
             let merged = self.read_quorum.merged((context.max_timestamp)(request.location));
             if merged.siblings().is_empty() && self.read_quorum.has_only_fallbacks() {
-                let error = ErrorResponse::unavailable(NO_PRIMARY_RESPONDED)
-                    .with_hint("check which nodes are down with `chinwag cluster members`");
-                actions.push(CoordinatorAction::Reject { responder, error });
-                return NextStep::Finish;
+                self.client.responder = Some(responder);
+                return self.wait_for_primary_or_reject(request, actions);
             }
             self.respond(responder, merged, request, actions);
         }
@@ -156,6 +158,25 @@ impl<A> PendingGet<A> {
         if self.read_repair != ReadRepair::Off {
             actions.extend(self.plan_background_repair(request, context));
         }
+        NextStep::Finish
+    }
+
+    /// Handles a quorum that has found nothing, but includes no replica that could know of older writes.
+    fn wait_for_primary_or_reject(
+        &mut self,
+        request: &RequestInfo<'_>,
+        actions: &mut CoordinatorActions<A>,
+    ) -> NextStep {
+        let lost = names(request.view, self.read_quorum.lost_primaries());
+        let error = if lost.is_empty() {
+            ErrorResponse::unavailable(NO_PRIMARY_RESPONDED)
+                .with_hint("check which nodes are down with `chinwag cluster members`")
+        } else if request.resending().next().is_some() {
+            return NextStep::Wait;
+        } else {
+            lost_replicas_error(&lost)
+        };
+        self.client.reject(error, actions);
         NextStep::Finish
     }
 

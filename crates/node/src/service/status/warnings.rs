@@ -9,36 +9,18 @@ use chinwag_membership::{Name, NodeId};
 use chinwag_topology::{NodeReport, NodeReports};
 
 use super::{StatusSnapshot, count_partitions, format_fingerprints};
-use crate::cluster::topology::{explain_no_majority, waiting_removals};
-
-/// The names of the nodes that follow one cluster, each with its number of keys.
-#[derive(Debug)]
-struct ClusterSide(BTreeMap<String, u64>);
-
-impl ClusterSide {
-    fn has_keys(&self) -> bool {
-        self.0.values().any(|&keys| keys > 0)
-    }
-
-    fn names(&self) -> String {
-        Vec::from_iter(self.0.keys().map(String::as_str)).join(", ")
-    }
-
-    fn with_key_counts(&self) -> String {
-        Vec::from_iter(self.0.iter().map(|(name, keys)| format!("{name} ({keys} keys)"))).join(", ")
-    }
-}
+use crate::cluster::topology::{LOST_PARTITIONS_HINT, explain_no_majority, waiting_removals};
+use crate::cluster::view::NO_CLUSTER_HINT;
 
 impl StatusSnapshot<'_> {
     pub(super) fn warnings(&self) -> Vec<String> {
         if self.newest.members().is_empty() {
-            let how = "A node bootstraps a new cluster if it has no --seed-node, or if it is the first of \
-                       its seed nodes and a majority of them respond";
-            return vec![format!("no seed node has reported an existing cluster. {how}")];
+            return vec![format!("this node's data directory belongs to no cluster; {NO_CLUSTER_HINT}")];
         }
         let mut warnings = Vec::from_iter(self.conflicting_configurations());
         warnings.extend(self.foreign.iter().map(ToString::to_string));
         warnings.extend(self.split_cluster());
+        warnings.extend(self.lost_directories());
         if let Some(error) = explain_no_majority(self.view, &self.reports) {
             let is_running = |voter| self.is_unresponsive(voter) && !self.may_be_lost(voter);
             let hint = error.hint.filter(|_| !self.newest.voters().any(is_running));
@@ -156,79 +138,39 @@ impl StatusSnapshot<'_> {
         ))
     }
 
-    /// Compares this cluster with the nodes that follow another, and says how to reunite them.
-    fn split_cluster(&self) -> Vec<String> {
+    /// Compares this node's side with the nodes whose configuration has diverged, and says how to reunite them.
+    fn split_cluster(&self) -> Option<String> {
         let side = |reports: &NodeReports| {
-            ClusterSide(reports.iter().map(|(&id, report)| (self.name(id), report.keys)).collect())
+            let nodes =
+                reports.iter().map(|(&id, report)| format!("{} ({} keys)", self.view.name(id), report.keys));
+            Vec::from_iter(BTreeSet::from_iter(nodes)).join(", ")
         };
-        let here = side(&self.reports);
-        let mut there = side(&self.diverged);
-        for survivor in self.view.survivors.values() {
-            there.0.entry(survivor.name.clone()).or_insert(survivor.keys);
-        }
-        if there.0.is_empty() {
-            return Vec::new();
-        }
-        let comparison = format!(
-            "the nodes are split into separate clusters. This side: {}. The other side: {}. The key counts \
-             exclude registers",
-            here.with_key_counts(),
-            there.with_key_counts()
-        );
-        let advice = match self.side_to_keep(&here, &there) {
-            Some((kept, other)) => format!(
-                "the data is on {}. To reunite the cluster, stop {}, rename their data directories (do not \
-                 delete them), and start those nodes again. Then run `chinwag cluster status` on {}",
-                kept.names(),
-                other.names(),
-                kept.names()
-            ),
-            None => {
-                "either side may have data that the other lacks. Back up both sides, and choose the side to \
-                 keep. Then stop the nodes of the other side, rename their data directories (do not delete \
-                 them), and start those nodes again"
-                    .to_owned()
-            }
-        };
-        let may_be_unrelated = !self.foreign.is_empty() && here.has_keys() && there.has_keys();
-        let condition =
-            if may_be_unrelated { "do nothing if the clusters are unrelated. Otherwise, " } else { "" };
-        let mut warnings = vec![comparison, format!("{condition}{advice}")];
-        if !self.view.survivors.is_empty() {
-            let survivors =
-                Vec::from_iter(self.view.survivors.values().map(|survivor| survivor.name.as_str()));
-            warnings.push(format!(
-                "this node rejects all requests until the split is resolved. To abandon the other side's \
-                 data instead, run `chinwag cluster remove {} --data-is-lost` on this node",
-                survivors.join(" ")
-            ));
-        }
-        warnings
+        (!self.diverged.is_empty()).then(|| {
+            format!(
+                "the nodes are split into separate clusters. This side: {}. The other side: {}. The key counts \
+                 exclude registers, and either side may have data that the other lacks. Back up both sides, and \
+                 choose the side to keep. Then stop the nodes of the other side, rename their data directories (do \
+                 not delete them), and start those nodes again",
+                side(&self.reports),
+                side(&self.diverged)
+            )
+        })
     }
 
-    /// Returns the side that has the data, followed by the other side. Returns `None` if only an operator can
-    /// decide.
-    fn side_to_keep<'s>(
-        &self,
-        here: &'s ClusterSide,
-        there: &'s ClusterSide,
-    ) -> Option<(&'s ClusterSide, &'s ClusterSide)> {
-        let has_lost_directory = |(&id, report): (&NodeId, &NodeReport)| {
-            report.configuration_id.cluster_id() != self.newest.id().cluster_id()
-                && self.newest.has_other_storage_id(id, report.storage_id)
+    /// Names the members that have not recovered from the loss of their data directories, and the lost partitions.
+    fn lost_directories(&self) -> Option<String> {
+        let members = self.reports.iter().filter(|(_, report)| !report.lost_replicas.is_empty());
+        let names = self.names(members.map(|(&id, _)| id));
+        let consequence = match count_partitions(self.newest.lost_groups(&self.reports)) {
+            _ if names.is_empty() => return None,
+            0 => "Each becomes ready once it has copied its partitions from a replica that has the data"
+                .to_owned(),
+            count => format!(
+                "{count} partitions are lost, because no other replica has their data. To fix this, \
+                 {LOST_PARTITIONS_HINT}"
+            ),
         };
-        let may_have_data = here.has_keys()
-            || self.newest.register_placements().next().is_some()
-            || self.newest.current_members().any(|id| self.is_unresponsive(id));
-        let is_here_earlier = may_have_data && self.diverged.iter().any(has_lost_directory);
-        let is_there_earlier = !self.view.survivors.is_empty();
-        match (is_here_earlier, is_there_earlier) {
-            (true, false) => Some((here, there)),
-            (false, true) => Some((there, here)),
-            _ if here.has_keys() && !there.has_keys() && !is_there_earlier => Some((here, there)),
-            _ if there.has_keys() && !may_have_data => Some((there, here)),
-            _ => None,
-        }
+        Some(format!("these members have lost their data directories: {names}. {consequence}"))
     }
 
     fn zone_mismatches(&self) -> Vec<String> {

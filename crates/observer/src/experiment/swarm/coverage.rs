@@ -115,6 +115,10 @@ impl SwarmFeature {
             Request::Recover { .. } | Request::Salvage { .. } => {
                 Err("a forced recovery gives up the guarantees that the cases check")
             }
+            Request::AcceptLostPartitions { .. } => {
+                Err("only a case that wipes all replicas sends the request")
+            }
+            Request::Init => Err("the cases start from a static member list"),
             Request::RespAddresses | Request::ReportRefusals(_) => {
                 Err("the request concerns only Redis front ends")
             }

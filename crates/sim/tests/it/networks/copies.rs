@@ -35,6 +35,7 @@ impl Hosts {
     async fn new() -> Self {
         let mut hosts = Self { net: TestNet::new(), nodes: BTreeMap::new(), disks: BTreeMap::new() };
         hosts.start("abc", "a").await;
+        hosts.nodes[&'a'].init_cluster().await.unwrap();
         hosts.until_converged("abc").await;
         hosts.client('a').put("original", "value").consistency(All).await.unwrap();
         sleep(2 * SECOND).await;

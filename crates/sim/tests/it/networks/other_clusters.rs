@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::support::{TestNet, TestNode, quiet_config, until_converged};
 
 struct TwoClusters {
-    /// The older and the newer cluster, each without its third node.
+    /// The two clusters, each without its third node.
     sides: [Vec<TestNode>; 2],
     /// The settings and the data of the third nodes, which have crashed.
     crashed: Vec<(Config, Arc<MemoryEngine>)>,
@@ -89,28 +89,9 @@ async fn clusters_with_equal_names_both_keep_serving() {
 
 #[cfg(feature = "long")]
 #[tokio::test(start_paused = true)]
-async fn clusters_stay_apart_whatever_their_names_and_ages() {
+async fn clusters_stay_apart_whatever_their_names() {
     for (names, side) in [("abc", 1), ("xyz", 0), ("abz", 0), ("bca", 1)] {
         assert_running_clusters_stay_apart(["abc", names], side).await;
-    }
-}
-
-#[cfg(feature = "long")]
-#[tokio::test(start_paused = true)]
-async fn older_cluster_keeps_serving_if_the_other_may_have_been_recreated() {
-    for (side, is_visited_older) in [(1, true), (0, false)] {
-        let mut clusters = TwoClusters::start(["abc", "abc"]).await;
-        for node in std::mem::take(&mut clusters.sides[side]) {
-            node.crash().await;
-        }
-        let _intruder = clusters.start_intruder(side).await;
-        let visited = &clusters.sides[1 - side][0];
-        assert_eq!(serves(visited).await, is_visited_older);
-        let warnings = warnings(visited).await;
-        assert!(
-            warnings.contains("recreated empty by accident, or the clusters are unrelated"),
-            "{warnings}"
-        );
     }
 }
 

@@ -43,6 +43,7 @@ impl Cluster {
         let mut cluster = Self { clients: nodes.connect().unwrap(), nodes, configure };
         for name in names.chars() {
             cluster.start_node(&name.to_string()).await;
+            cluster.nodes.node("a").unwrap().init_cluster().await.unwrap();
         }
         cluster
     }

@@ -262,7 +262,8 @@ async fn cluster_of_version_0_4_deletes_a_prefix_but_refuses_a_restore_and_an_er
     let mut nodes = SimCluster::new(1);
     let config = Config { listen: nodes.address("a"), ..quiet_config("a", 1, &[]) };
     let level = ClusterVersion::V0_4.protocol_level();
-    Box::pin(nodes.start_with(config.clone(), |it| it.tls.protocol_level = level)).await.unwrap();
+    let old = Box::pin(nodes.start_with(config.clone(), |it| it.tls.protocol_level = level)).await.unwrap();
+    old.init_cluster().await.unwrap();
     nodes.stop("a").await.unwrap();
     Box::pin(nodes.start(config)).await.unwrap();
     let client = nodes.connect().unwrap()["a"].clone();

@@ -71,7 +71,11 @@ impl Cluster {
             ])
             .unwrap();
             config.tls.clone_from(&self.tls);
-            Box::pin(self.nodes.start(config)).await.unwrap();
+            let is_first = self.nodes.running().count() == 0;
+            let node = Box::pin(self.nodes.start(config)).await.unwrap();
+            if is_first {
+                node.init_cluster().await.unwrap();
+            }
         }
     }
 

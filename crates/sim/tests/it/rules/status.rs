@@ -24,6 +24,7 @@ async fn start(cluster: &mut SimCluster, names: &[&str], n: u8, has_zones: bool)
         config.seeds = vec![cluster.address("e1")];
         cluster.start(config).await.unwrap();
     }
+    cluster.node("e1").unwrap().init_cluster().await.unwrap();
     sleep(Duration::from_secs(30)).await;
 }
 
@@ -79,7 +80,7 @@ fn status_reports_secrets_that_were_rotated_separately() {
 
 #[cfg(feature = "long")]
 #[test]
-fn metrics_report_missing_members_and_a_node_that_cannot_serve() {
+fn metrics_report_missing_members_and_a_node_that_cannot_write() {
     virtual_time_runtime().block_on(async {
         let mut cluster = ScriptedCluster::new(false).await;
         let assert_metrics = async |client: Client, lines: [&str; 3]| {
@@ -91,7 +92,7 @@ fn metrics_report_missing_members_and_a_node_that_cannot_serve() {
         cluster.crash("a123").await;
         cluster.start("a").await;
         cluster.freeze_disks("a");
-        assert_metrics(cluster.client('a'), ["ready 0", "ring_members_unreachable 3", "storage_writable 0"])
+        assert_metrics(cluster.client('a'), ["ready 1", "ring_members_unreachable 3", "storage_writable 0"])
             .await;
     });
 }

@@ -30,6 +30,7 @@ impl RestartableCluster {
         }
         let mut cluster = Self { clients: nodes.connect().unwrap(), nodes, configs };
         cluster.restart(names).await;
+        cluster.nodes.node(names[0]).unwrap().init_cluster().await.unwrap();
         cluster.wait_until_stable().await;
         cluster
     }

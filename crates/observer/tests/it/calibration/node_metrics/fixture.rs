@@ -122,6 +122,7 @@ impl Fixture {
             for node in ["a", "b", "c"] {
                 fixture.start(node).await;
             }
+            fixture.node("a").init_cluster().await.unwrap();
             fixture.until_stable().await;
             test(&mut fixture).await;
             fixture.table.verify(name);
