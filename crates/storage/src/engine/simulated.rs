@@ -11,7 +11,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,10 +24,11 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::background::maintain;
-use super::device::Device;
+use super::device::{Device, write_padding};
 use super::disk::SteppedWorkers;
 use super::files::if_present;
 use super::sstables::describe_error;
+use super::wal::PADDING;
 use super::writer::WriterStep;
 use super::{
     ColumnFamily, DiskEngine, DiskOptions, Engine, EngineInterceptor, EngineOpenError, EngineRead,
@@ -116,6 +117,8 @@ struct UnsyncedBytes {
     dirty: Option<Range<usize>>,
     /// The bytes that a failed sync has marked as clean.
     abandoned: Vec<Range<usize>>,
+    /// The offset at which the file's padding ends. Up to there, the disk has padding in place of these bytes.
+    padded: usize,
 }
 
 /// An open engine and its workers.
@@ -202,18 +205,21 @@ impl SimulatedDisk {
     pub fn lose_power(&self) -> io::Result<()> {
         self.kill();
         let DeviceState { rng, volatile, .. } = &mut *self.device.0.lock();
-        for (path, UnsyncedBytes { dirty, abandoned }) in std::mem::take(volatile) {
+        for (path, UnsyncedBytes { dirty, abandoned, padded }) in std::mem::take(volatile) {
             let Some(mut bytes) = if_present(fs::read(&path))? else { continue };
             for range in abandoned.iter().chain(&dirty) {
                 for page in
                     (range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)).filter(|_| rng.random())
                 {
                     let lost = range.start.max(page * PAGE_BYTES)..range.end.min((page + 1) * PAGE_BYTES);
-                    bytes.iter_mut().take(lost.end).skip(lost.start).for_each(|byte| *byte = 0);
+                    for (offset, byte) in bytes.iter_mut().enumerate().take(lost.end).skip(lost.start) {
+                        *byte = if offset < padded { PADDING } else { 0 };
+                    }
                 }
             }
             if let Some(dirty) = dirty.filter(|_| rng.random()) {
                 bytes.truncate(rng.random_range(dirty));
+                bytes.resize(bytes.len().max(padded), PADDING);
             }
             fs::write(path, bytes)?;
         }
@@ -310,18 +316,25 @@ impl Device for SimulatedDevice {
     fn append(&self, mut file: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.0.lock();
         let allocated = state.allocated.get(path).copied().unwrap_or_default();
-        if state.has(IoFault::Full) && file.metadata()?.len() + bytes.len() as u64 > allocated {
+        if state.has(IoFault::Full) && file.stream_position()? + bytes.len() as u64 > allocated {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let fails = state.has(IoFault::WriteErrors);
         let written = if fails { state.rng.random_range(0..=bytes.len()) } else { bytes.len() };
         if written > 0 {
-            let start = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+            let start = usize::try_from(file.stream_position()?).map_err(io::Error::other)?;
             file.write_all(&bytes[..written])?;
             let volatile = state.volatile.entry(path.to_owned()).or_default();
             volatile.dirty.get_or_insert(start..start).end = start + written;
         }
         if fails { Err(injected("write")) } else { Ok(()) }
+    }
+
+    /// Padding is written directly before a sync, and counts as durable at once.
+    fn pad(&self, file: &File, path: &Path, range: Range<u64>) -> io::Result<()> {
+        let end = usize::try_from(range.end).map_err(io::Error::other)?;
+        self.0.lock().volatile.entry(path.to_owned()).or_default().padded = end;
+        write_padding(file, range)
     }
 
     fn allocate(&self, _file: &File, path: &Path, range: Range<u64>) -> io::Result<()> {

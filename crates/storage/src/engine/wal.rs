@@ -13,6 +13,11 @@
 //! Batches are numbered without gaps, across all segments and restarts, so a missing batch is noticed. The
 //! [`sync_log`] tells [`recovery`] whether that batch had been synced. A segment is removed once the SSTables
 //! have all its batches.
+//!
+//! A sync that changes a file's length, or writes a block for the first time, also commits the file system's
+//! journal, which costs a second flush of the device. Such a sync therefore adds *padding* after the last frame,
+//! and the following batches overwrite that padding. The padding is not zeros, because zeros are what a power loss
+//! or a failing disk leaves of a batch. A segment is never reused, so its padding holds no old value.
 
 mod recovery;
 mod sync_log;
@@ -20,13 +25,13 @@ mod sync_log;
 pub(super) use recovery::{FlushedState, RecoveredWal, recover};
 
 use super::device::Device;
-use super::files::{if_present, sync_directory};
+use super::files::{create_private_directory, if_present, private_file, sync_directory};
 use super::{ColumnFamily, Metadata, WriteBatch};
 use bytes::Bytes;
 use chinwag_safety::without_rule;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -44,6 +49,15 @@ const COPIED_BYTES_MAX: usize = 64 << 10;
 /// Each file has between one and two times this many bytes allocated beyond its end. Metadata can therefore
 /// still be written after another program has filled the disk.
 const HEADROOM_BYTES: u64 = 1 << 20;
+/// The byte with which a segment is padded. Version 0.5.0 takes padding for a torn batch, unless the engine was closed.
+pub(super) const PADDING: u8 = 0xA5;
+/// New padding has room for this many syncs of the same size as the current one, within the following limits.
+const PADDED_SYNCS: u64 = 32;
+const PADDING_BYTES_MIN: u64 = 64 << 10;
+/// Few syncs have to wait for padding, but each of them should not wait for long.
+const PADDING_BYTES_MAX: u64 = HEADROOM_BYTES;
+/// A sync of more bytes adds no padding, because writing each byte twice would cost more than the second flush.
+const PADDED_SYNC_BYTES_MAX: u64 = 256 << 10;
 /// An upper bound on the bytes of one `Synced` and one `Closed` entry of the sync log, without any changes.
 const SYNC_ENTRIES_BYTES_MAX: usize = 128;
 
@@ -74,7 +88,7 @@ impl WalDirectories {
 
     /// Links the segments up to `segment` into the directory `target`, where an operator can inspect them.
     pub(super) fn preserve_through(&self, segment: u64, target: &Path) -> io::Result<()> {
-        fs::create_dir_all(target)?;
+        create_private_directory(target)?;
         files_of(&self.wal)?
             .range(..=segment)
             .try_for_each(|(&segment, path)| fs::hard_link(path, path_of(target, segment)))
@@ -109,8 +123,12 @@ struct Segment {
 struct AppendFile {
     file: File,
     path: PathBuf,
-    /// The length of the file.
+    /// The length of the frames.
     bytes: u64,
+    /// The length of the frames at the last sync.
+    synced_bytes: u64,
+    /// The offset at which the latest padding ends.
+    padded_bytes: u64,
     /// The length up to which the file has disk space.
     allocated_bytes: u64,
 }
@@ -118,9 +136,9 @@ struct AppendFile {
 impl AppendFile {
     fn create(directory: &Path, segment: u64) -> io::Result<Self> {
         let path = path_of(directory, segment);
-        let file = OpenOptions::new().append(true).create_new(true).open(&path)?;
+        let file = private_file().create_new(true).open(&path)?;
         sync_directory(directory)?;
-        Ok(Self { file, path, bytes: 0, allocated_bytes: 0 })
+        Ok(Self { file, path, bytes: 0, synced_bytes: 0, padded_bytes: 0, allocated_bytes: 0 })
     }
 
     /// Renews the headroom if necessary. Returns true if the file has disk space for `bytes` more bytes.
@@ -145,6 +163,22 @@ impl AppendFile {
         self.bytes += bytes.len() as u64;
         device.append(&self.file, &self.path, bytes)
     }
+
+    /// Syncs the file. Adds padding first if the frames have outgrown it, but only within the allocated space.
+    fn pad_and_sync(&mut self, device: &dyn Device) -> io::Result<()> {
+        let unsynced_bytes = self.bytes - std::mem::replace(&mut self.synced_bytes, self.bytes);
+        let wanted = (PADDED_SYNCS * unsynced_bytes).clamp(PADDING_BYTES_MIN, PADDING_BYTES_MAX);
+        let padding = self.bytes..self.allocated_bytes.min(self.bytes + wanted);
+        if self.bytes > self.padded_bytes && unsynced_bytes <= PADDED_SYNC_BYTES_MAX && !padding.is_empty() {
+            self.padded_bytes = padding.end;
+            match device.pad(&self.file, &self.path, padding) {
+                // The file system could not allocate in advance. The batches do not need the padding.
+                Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {}
+                padded => padded?,
+            }
+        }
+        device.sync(&self.file, &self.path)
+    }
 }
 
 impl Segment {
@@ -165,8 +199,8 @@ impl Wal {
         last: u64,
         metadata: Metadata,
     ) -> io::Result<Self> {
-        fs::create_dir_all(&directories.wal)?;
-        fs::create_dir_all(&directories.sync_log)?;
+        create_private_directory(&directories.wal)?;
+        create_private_directory(&directories.sync_log)?;
         directories.wal.parent().map_or(Ok(()), sync_directory)?;
         let mut wal = Self {
             device,
@@ -229,7 +263,7 @@ impl Wal {
             }
             self.are_earlier_synced = true;
         }
-        self.device.sync(&self.segment.wal.file, &self.segment.wal.path)?;
+        self.segment.wal.pad_and_sync(&*self.device)?;
         let after = std::mem::replace(&mut self.synced, self.written);
         let changes = std::mem::take(&mut self.unsynced_changes);
         self.record(&SyncLogEntry::Synced { after, changes })
@@ -251,7 +285,7 @@ impl Wal {
         if entry.needs_sync() { self.device.sync(&sync_log.file, &sync_log.path) } else { Ok(()) }
     }
 
-    /// The length of the current segment in bytes.
+    /// The length of the current segment in bytes, without its padding.
     pub(super) const fn bytes(&self) -> u64 {
         self.segment.wal.bytes
     }
@@ -419,6 +453,11 @@ fn next_frame(bytes: &[u8], from: usize, is_plausible: impl Fn(usize, u64) -> bo
         let number = u64::from_le_bytes(read_array(&mut bytes.get(offset + HEADER_BYTES..)?)?);
         is_plausible(offset, number).then(|| frame_at(bytes, offset))?
     })
+}
+
+/// The length of a segment without its padding. The result is too low if the last frame ends with the same byte.
+pub(super) fn unpadded_len(file: &[u8]) -> usize {
+    file.iter().rposition(|&byte| byte != PADDING).map_or(0, |last| last + 1)
 }
 
 /// The frames of a file, up to the first corrupt one.

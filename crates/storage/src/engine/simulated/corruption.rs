@@ -5,7 +5,7 @@ use crate::engine::ColumnFamily;
 use crate::engine::files::if_present;
 use crate::engine::losses::KeyRange;
 use crate::engine::sstables::{CATALOG, DATABASE, intact_blocks, split_by_family};
-use crate::engine::wal::{WalDirectories, frames};
+use crate::engine::wal::{WalDirectories, frames, unpadded_len};
 use crate::format;
 use bytes::Bytes;
 use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
@@ -145,7 +145,8 @@ impl SimulatedDisk {
         for _ in 0..ATTEMPTS {
             let Some(path) = files.choose(rng) else { break };
             let mut bytes = fs::read(path)?;
-            let Some(span) = damage.draw_span(bytes.len(), rng) else { continue };
+            let length = if kind == FileKind::Wal { unpadded_len(&bytes) } else { bytes.len() };
+            let Some(span) = damage.draw_span(length, rng) else { continue };
             let records = match kind {
                 // A WAL that ends between two batches after the last sync on record is an undetectable
                 // rollback.

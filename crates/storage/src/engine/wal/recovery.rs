@@ -26,7 +26,7 @@ use bytes::Bytes;
 use chinwag_safety::without_rule;
 
 use super::sync_log::{SyncHistory, TrackedChange};
-use super::{HEADER_BYTES, WalDirectories, WalFrame, files_of, next_frame, read_change};
+use super::{HEADER_BYTES, WalDirectories, WalFrame, files_of, next_frame, read_change, unpadded_len};
 use crate::engine::device::Device;
 use crate::engine::losses::{KeyRange, LossReport, LostRange};
 use crate::engine::memtable::Memtable;
@@ -114,7 +114,7 @@ struct WalReplay {
     may_have_reset_clock: bool,
     /// True if a missing batch may have changed metadata or any vote.
     has_lost_everything: bool,
-    /// True if bytes that are not a batch follow the last batch so far.
+    /// True if bytes that are neither a batch nor padding follow the last batch so far.
     has_trailing_bytes: bool,
 }
 
@@ -122,7 +122,8 @@ impl WalReplay {
     fn read_segment(&mut self, bytes: &[u8]) -> io::Result<()> {
         const SHORTEST_FRAME: usize = HEADER_BYTES + size_of::<u64>();
         let mut position = 0;
-        while position < bytes.len() {
+        let end = unpadded_len(bytes);
+        while position < end {
             let last = self.recovered.last_batch;
             // A stored value may itself contain frames, so a frame counts only if its number can occur at its
             // offset.
