@@ -9,6 +9,11 @@ use chinwag_client::Consistency;
 use crate::cluster::TestCluster;
 use crate::process::{CommandOutput, chinwag, satisfied, wait_until};
 
+/// Returns the batches of a WAL segment.
+pub(crate) fn without_padding(segment: &[u8]) -> &[u8] {
+    &segment[..segment.iter().rposition(|&byte| byte != 0xA5).map_or(0, |last| last + 1)]
+}
+
 async fn with_registers(names: &[&str], flags: &[&str]) -> TestCluster {
     let cluster = TestCluster::start(names, flags).await;
     cluster.run("a", &["bucket", "create", "config", "--kind", "register"]).await.text();
@@ -113,7 +118,7 @@ async fn the_cluster_resumes_after_a_power_loss_has_left_holes_in_unsynced_data(
         client.put_many(puts).await.unwrap();
         ["a", "b", "c"].iter().for_each(|node| cluster.kill(node));
         if read(&cluster, "sync") == sync_logs {
-            break wals.map(|wal| wal.len());
+            break wals.map(|wal| without_padding(&wal).len());
         }
         cluster.restart(&["a", "b", "c"]).await;
         cluster.wait_until_all_alive().await;

@@ -1,9 +1,10 @@
-//! Tests of a stopped node's data directory: its inspection, and saving and restoring a copy.
+//! Tests of a stopped node's data directory: its inspection, saving and restoring a copy, and its erasure.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::cluster::TestCluster;
+use crate::corruption::without_padding;
 use crate::process::{CommandOutput, satisfied, wait_until};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -194,7 +195,7 @@ async fn wal_corruption_is_reported_and_lost_data_is_recovered_from_peers() {
     let data = cluster.data_dir("a");
     let wal = data.join("log").join("1.log");
     let mut bytes = std::fs::read(&wal).unwrap();
-    let middle = bytes.len() / 2;
+    let middle = without_padding(&bytes).len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&wal, bytes).unwrap();
 
@@ -217,6 +218,40 @@ async fn wal_corruption_is_reported_and_lost_data_is_recovered_from_peers() {
     for name in NAMES {
         assert_eq!(values(&cluster, name).await, before, "nothing is refused, and nothing taken from {name}");
     }
+}
+
+#[tokio::test]
+async fn former_members_keep_neither_values_nor_keys_and_do_not_join_again() {
+    let mut cluster = TestCluster::start(&NAMES, &["--n", "1"]).await;
+    let mut buckets = Vec::new();
+    for kind in ["siblings", "register"] {
+        cluster.run("a", &["bucket", "create", kind, "--kind", kind]).await.text();
+        buckets.push(cluster.client(&["a"]).bucket(kind));
+    }
+    let [keys, registers] = &buckets[..] else { unreachable!() };
+    for index in 0..KEYS {
+        keys.put(format!("private-{index}"), "private value").await.unwrap();
+        registers.write(format!("private-{index}"), "private vote").await.unwrap();
+    }
+    let has = |cluster: &TestCluster, name, text| {
+        let files = snapshot_files(&cluster.data_dir(name));
+        files.values().any(|(bytes, _)| String::from_utf8_lossy(bytes).contains(text))
+    };
+    assert!(
+        ["b", "c"]
+            .iter()
+            .all(|name| has(&cluster, name, "private value") && has(&cluster, name, "private vote"))
+    );
+
+    let assert_exits_erased = async |cluster: &mut TestCluster, name| {
+        let (status, log) = cluster.wait_for_exit(name).await;
+        assert!(status.success() && !has(cluster, name, "private"), "{log}");
+    };
+    cluster.run("a", &["cluster", "decommission", "c"]).await.text();
+    assert_exits_erased(&mut cluster, "c").await;
+    cluster.restart(&["c"]).await;
+    assert_exits_erased(&mut cluster, "c").await;
+    assert_eq!(keys.get("private-0").await.unwrap().siblings.len(), 1);
 }
 
 #[tokio::test]

@@ -124,6 +124,7 @@ async fn one_survivor_of_three_recovers_and_removes_the_others() {
     cluster.restart(&["b"]).await;
     let (exit_status, log) = cluster.wait_for_exit("b").await;
     assert!(exit_status.success() && log.contains("b was removed"), "{log}");
+    assert!(log.contains("erased this node's data"), "{log}");
 }
 
 #[cfg(feature = "long")]

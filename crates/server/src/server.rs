@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use chinwag_node::runtime::MemoryGovernor;
-use chinwag_node::storage::CloseError;
+use chinwag_node::storage::{CloseError, DiskOptions, EngineOpenError, ReplayedDirectory};
 use chinwag_node::{Node, NodeFailure};
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
@@ -55,6 +55,9 @@ pub enum ShutdownError {
     /// The store could not be closed. The next start recovers it as after a crash.
     #[error("cannot close the store cleanly: {0}")]
     Close(#[from] CloseError),
+    /// The node has left the cluster, but its files may still hold values.
+    #[error("cannot erase the data of this former member: {0}")]
+    Erase(#[source] EngineOpenError),
     /// The data directory of a retired pod could not be set aside.
     #[error(transparent)]
     Kubernetes(#[from] KubernetesError),
@@ -65,6 +68,7 @@ impl ShutdownError {
     pub fn hint(&self) -> Option<String> {
         match self {
             Self::Kubernetes(error) => error.hint(),
+            Self::Erase(_) => Some("delete the data directory, or start the node again to retry".to_owned()),
             Self::Close(_) => None,
         }
     }
@@ -86,7 +90,7 @@ impl Server {
             biased;
             failure = self.node.failure() => Err(failure),
             () = self.node.decommissioned() => {
-                tracing::info!("this node was decommissioned or removed; its data directory can be deleted");
+                tracing::info!("this node was decommissioned or removed, and has handed off its data");
                 Ok(())
             }
             Some(()) = OptionFuture::from(self.scaling.as_mut().map(ScalingTask::drained)) => Ok(()),
@@ -119,7 +123,8 @@ impl Server {
         }
     }
 
-    /// Finishes the requests in flight, and stops the gateway and the node.
+    /// Finishes the requests in flight, and stops the gateway and the node. A node that has left the cluster then erases
+    /// all data in its directory.
     ///
     /// # Errors
     /// See [`ShutdownError`].
@@ -131,8 +136,14 @@ impl Server {
             gateway.stop().await;
         }
         self.node.shutdown().await?;
-        if is_pod && is_retired {
-            kubernetes::set_aside(&self.directory)?;
+        if is_retired {
+            ReplayedDirectory::read(&self.directory, DiskOptions::default())
+                .and_then(ReplayedDirectory::retire)
+                .map_err(ShutdownError::Erase)?;
+            tracing::info!("erased this node's data; its data directory can be deleted");
+            if is_pod {
+                kubernetes::set_aside(&self.directory)?;
+            }
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -83,8 +84,14 @@ impl SessionArgs {
             return Ok((Requester { client, session: None }, SessionFile(None)));
         };
         let mut text = Vec::new();
-        let file =
-            File::options().read(true).write(true).create(true).truncate(false).open(path).and_then(|file| {
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(path)
+            .and_then(|file| {
                 if let Err(TryLockError::WouldBlock) = file.try_lock() {
                     output::print_stderr(&format!(
                         "waiting for another command that is using the session file {}",

@@ -1,6 +1,8 @@
 //! `chinwag store check`, `stats` and `dump`: read-only inspection of a stopped node's data directory.
 
+use std::fs::Permissions;
 use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -61,7 +63,9 @@ struct OfflineStore {
 
 impl OfflineStore {
     fn open(data: &Path) -> Result<Self, StoreCommandError> {
-        let scratch = tempfile::tempdir().map_err(StoreCommandError::Scratch)?;
+        // The copy has the node's metadata, and the values of any salvaged SSTable.
+        let scratch = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
+        let scratch = scratch.map_err(StoreCommandError::Scratch)?;
         Ok(Self { engine: DiskEngine::open_stopped(data, scratch.path())?, _scratch: scratch })
     }
 

@@ -1,12 +1,18 @@
-//! The data directory: its marker file, its layout version, and the lock that excludes other processes.
+//! The data directory: its marker file, its layout version, its permissions, and the lock that excludes other processes.
+//!
+//! Only the node's user has access to the data. The directory itself may belong to another user, as the root of a Kubernetes
+//! volume does, and systemd resets its mode at each start. So each entry is private too, from its creation.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::ReadError;
-use super::files::sync_directory;
-use super::sstables::DATABASE;
+use super::files::{
+    create_private_directory, if_present, make_private, private_file, sync_directory, temporary_path,
+};
+use super::sstables::{CATALOG, DATABASE, LOSSES, OUTLINES, REWRITING, REWRITTEN, SALVAGED};
 use super::wal::WalDirectories;
 
 /// The marker file, which identifies a chinwag data directory and carries the lock.
@@ -21,6 +27,8 @@ const LAYOUT: u32 = 9;
 pub const RESTORED_FILE: &str = "restored";
 /// The most bytes that are read from the marker file. A valid marker is one short line.
 const MARKER_BYTES_MAX: u64 = 64;
+/// The directory that a new ext4 file system has at its mount point. It belongs to root.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// The reason why a data directory could not be opened. Its contents were not changed.
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +107,9 @@ impl EngineOpenError {
                 "if this is a node's data directory, write the line \"{MARKER_PREFIX}{LAYOUT}\" to that file"
             ),
             Self::Layout { .. } => "use the version that wrote the directory",
+            Self::Unusable { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+                "a data directory must belong to the user who runs the node, and is private to that user"
+            }
             _ => return None,
         };
         Some(hint.to_owned())
@@ -113,27 +124,59 @@ pub(super) struct LockedDirectory {
 }
 
 impl LockedDirectory {
-    /// Creates the directory if it is missing, writes the marker file if the directory is empty, and locks
-    /// it.
+    /// Creates the directory if it is missing, writes the marker file if the directory is empty, locks it, and
+    /// makes it private.
     pub(super) fn open(path: &Path) -> Result<Self, EngineOpenError> {
         let unusable = |source| EngineOpenError::Unusable { path: path.to_owned(), source };
-        fs::create_dir_all(path).map_err(|error| match error.kind() {
+        create_private_directory(path).map_err(|error| match error.kind() {
             // If `path` is a regular file, the system's message "File exists" would be misleading.
             io::ErrorKind::AlreadyExists => unusable(io::ErrorKind::NotADirectory.into()),
             _ => unusable(error),
         })?;
         let marker = path.join(MARKER_FILE);
-        if !marker.try_exists().map_err(unusable)? && fs::read_dir(path).map_err(unusable)?.next().is_some() {
+        if !marker.try_exists().map_err(unusable)? && !is_empty(path).map_err(unusable)? {
             return Err(missing_marker_error(path));
         }
         let unusable = |source| EngineOpenError::Unusable { path: marker.clone(), source };
-        let mut options = OpenOptions::new();
         let mut file =
-            options.read(true).write(true).create(true).truncate(false).open(&marker).map_err(unusable)?;
+            private_file().read(true).create(true).truncate(false).open(&marker).map_err(unusable)?;
         lock(&file, path)?;
-        let marker = read_or_write_marker(&mut file).map_err(unusable)?;
+        let marker = read_or_write_marker(&mut file, path).map_err(unusable)?;
         check_marker(&marker, path)?;
-        Ok(Self { path: path.to_owned(), _lock: file })
+        let directory = Self { path: path.to_owned(), _lock: file };
+        directory.make_private();
+        Ok(directory)
+    }
+
+    /// Takes all access from other users, as far as this user may. Either the directory or its entries are enough.
+    fn make_private(&self) {
+        let is_private = make_private(&self.path).is_ok();
+        let entries = self.subdirectories().into_iter().chain(self.files());
+        for path in entries.chain([self.path.join(MARKER_FILE)]) {
+            if let Err(error) = if_present(make_private(&path))
+                && !is_private
+            {
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    hint = "make the node's user the owner of the data directory",
+                    "cannot make the node's data private; other users may be able to read it"
+                );
+            }
+        }
+    }
+
+    /// The engine's subdirectories, which need not exist.
+    pub(super) fn subdirectories(&self) -> [PathBuf; 5] {
+        let WalDirectories { wal, sync_log } = WalDirectories::within(&self.path);
+        [wal, sync_log, self.corrupt_wal_directory(), self.path.join(DATABASE), self.path.join(OUTLINES)]
+    }
+
+    /// The engine's files outside its subdirectories, apart from the marker file. They need not exist.
+    pub(super) fn files(&self) -> impl Iterator<Item = PathBuf> {
+        let replaced = [CATALOG, LOSSES, REWRITTEN].map(|name| self.path.join(name));
+        let temporary = replaced.each_ref().map(|path| temporary_path(path));
+        [REWRITING, SALVAGED].map(|name| self.path.join(name)).into_iter().chain(replaced).chain(temporary)
     }
 
     /// Locks the data directory of a stopped node without changing anything.
@@ -149,8 +192,7 @@ impl LockedDirectory {
         let mut file = match File::open(&marker) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let is_empty = fs::read_dir(path).map_err(unusable)?.next().is_none();
-                return Err(if is_empty {
+                return Err(if is_empty(path).map_err(unusable)? {
                     EngineOpenError::Empty { path: path.to_owned() }
                 } else {
                     missing_marker_error(path)
@@ -183,6 +225,30 @@ impl LockedDirectory {
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
+}
+
+fn is_empty(directory: &Path) -> io::Result<bool> {
+    fs::read_dir(directory)?
+        .try_fold(true, |is_empty, entry| Ok(is_empty && entry?.file_name() == LOST_AND_FOUND))
+}
+
+/// Makes `directory` and its entries survive a power loss. Any of its parents on the same file system may be new too,
+/// whether this process, an interrupted start or the operator has created them.
+fn sync_with_parents(directory: &Path) -> io::Result<()> {
+    let directory = directory.canonicalize()?;
+    let device = directory.metadata()?.dev();
+    for path in directory.ancestors().take_while(|path| path.metadata().is_ok_and(|it| it.dev() == device)) {
+        match sync_directory(path) {
+            // A parent may be unreadable, or on a read-only mount.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem
+                ) => {}
+            synced => synced?,
+        }
+    }
+    Ok(())
 }
 
 fn lock(file: &File, path: &Path) -> Result<(), EngineOpenError> {
@@ -219,9 +285,10 @@ fn read_marker(file: &mut File) -> io::Result<String> {
 
 /// Returns the text of the marker file. Writes the current marker first if the file is empty, because
 /// the directory is new or its first start was interrupted.
-fn read_or_write_marker(file: &mut File) -> io::Result<String> {
+fn read_or_write_marker(file: &mut File, directory: &Path) -> io::Result<String> {
     let mut marker = read_marker(file)?;
     if marker.is_empty() {
+        sync_with_parents(directory)?;
         marker = format!("{MARKER_PREFIX}{LAYOUT}\n");
         file.write_all(marker.as_bytes())?;
         file.sync_all()?;
@@ -233,8 +300,64 @@ fn read_or_write_marker(file: &mut File) -> io::Result<String> {
 mod tests {
     use std::assert_matches;
 
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+
+    use tempfile::TempDir;
+
     use super::*;
-    use crate::engine::ColumnFamily;
+    use crate::{ColumnFamily, DiskEngine, DiskOptions, Engine, ErasureStatus, WriteBatch};
+
+    /// The directory and its entries.
+    fn with_entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).chain([directory.to_owned()])
+    }
+
+    fn assert_private(directory: &Path) {
+        for path in with_entries(directory) {
+            assert_eq!(path.metadata().unwrap().mode() & 0o077, 0, "{}", path.display());
+        }
+    }
+
+    #[test]
+    fn new_and_existing_directories_are_private_and_so_is_each_entry() {
+        let parent = TempDir::new().unwrap();
+        let path = parent.path().join("new/parents/data");
+        let engine = DiskEngine::open(&path, DiskOptions::default()).unwrap();
+        for value in ["replaced", "kept"] {
+            let mut batch = WriteBatch::default();
+            batch.put(ColumnFamily::Keys, "key", value);
+            engine.commit(batch).wait().unwrap();
+            engine.flush();
+        }
+        engine.start_erasure();
+        while engine.erasure_status() != ErasureStatus::Finished {
+            assert_matches!(engine.erasure_status(), ErasureStatus::Running(_) | ErasureStatus::Finished);
+            std::thread::yield_now();
+        }
+        drop(engine);
+        assert!(path.join(REWRITTEN).exists());
+        assert_private(&path);
+
+        with_entries(&path)
+            .for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o775)).unwrap());
+        drop(LockedDirectory::open(&path).unwrap());
+        assert_private(&path);
+    }
+
+    #[test]
+    fn a_new_mount_point_is_empty_and_a_directory_with_other_files_is_left_unchanged() {
+        let mount = TempDir::new().unwrap();
+        let path = mount.path();
+        fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+        fs::create_dir(path.join(LOST_AND_FOUND)).unwrap();
+        assert_matches!(LockedDirectory::open_stopped(path), Err(EngineOpenError::Empty { .. }));
+        fs::write(path.join("other"), "").unwrap();
+        assert_matches!(LockedDirectory::open(path), Err(EngineOpenError::NotAStore { .. }));
+        assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o755);
+        fs::remove_file(path.join("other")).unwrap();
+        LockedDirectory::open(path).unwrap();
+    }
 
     #[test]
     fn failed_read_counts_as_corruption_only_if_the_data_is_damaged() {

@@ -12,6 +12,7 @@
 //! reported as [`LossReport`] otherwise.
 
 mod reads;
+mod retirement;
 
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -241,7 +242,9 @@ impl ReplayedDirectory {
         options: DiskOptions,
         device: Arc<dyn Device>,
     ) -> Result<Self, EngineOpenError> {
-        let files = EngineFiles::open(LockedDirectory::open(path)?, path, &options, device)?;
+        let directory = LockedDirectory::open(path)?;
+        retirement::resume(&directory)?;
+        let files = EngineFiles::open(directory, path, &options, device)?;
         Ok(Self { recovered: files.replay_wal()?, files, options })
     }
 

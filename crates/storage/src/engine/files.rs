@@ -1,11 +1,15 @@
-//! File helpers of the engine: small checksummed files that are replaced atomically.
+//! File helpers of the engine: private files and directories, and small checksummed files that are replaced atomically.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
+
+/// The permission bits of the group and of other users.
+const SHARED_MODE: u32 = 0o077;
 
 /// The result of reading a file that [`store`] wrote.
 #[derive(Debug)]
@@ -35,11 +39,16 @@ pub(super) fn load<T: DeserializeOwned>(path: &Path) -> io::Result<LoadedFile<T>
 
 /// Replaces the contents of the file at `path`, atomically and durably.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = File::create(&temporary)?;
+    let temporary = temporary_path(path);
+    let mut file = private_file().create(true).truncate(true).open(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     rename(&temporary, path)
+}
+
+/// The file to which [`replace`] writes the new contents of `path`.
+pub(super) fn temporary_path(path: &Path) -> PathBuf {
+    path.with_extension("new")
 }
 
 /// Renames a file, and syncs the directory that it is moved to.
@@ -51,6 +60,29 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// Makes the creation and removal of a directory's entries survive a power loss.
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
+}
+
+/// Returns options for writing, with which a new file is accessible only to its owner, whatever the umask.
+pub(super) fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true).mode(0o600);
+    options
+}
+
+/// Creates a directory that only its owner can access, unless the directory exists. Missing parents are readable by all.
+pub(super) fn create_private_directory(path: &Path) -> io::Result<()> {
+    let create = |path, mode| DirBuilder::new().recursive(true).mode(mode).create(path);
+    path.parent().map_or(Ok(()), |parent| create(parent, 0o755))?;
+    create(path, 0o700)
+}
+
+/// Takes all access to a file or directory from everyone but its owner.
+pub(super) fn make_private(path: &Path) -> io::Result<()> {
+    let mode = path.metadata()?.permissions().mode();
+    if mode & SHARED_MODE == 0 {
+        return Ok(());
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode & !SHARED_MODE))
 }
 
 /// Turns the error "not found" into `None`.

@@ -28,7 +28,7 @@ use std::{fmt, fs};
 
 use bytes::Bytes;
 pub(super) use file::intact_blocks;
-pub(super) use garbage::GarbageEstimate;
+pub(super) use garbage::{GarbageEstimate, REWRITING};
 use handles::FileOpener;
 use itertools::{EitherOrBoth, Itertools as _};
 use lsm_tree::compaction::Leveled;
@@ -38,7 +38,7 @@ pub(super) use outline::OUTLINES;
 use outline::Outline;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use runs::{Run, SsTable};
-pub(super) use salvage::{CATALOG, DATABASE, LOSSES, REWRITTEN};
+pub(super) use salvage::{CATALOG, DATABASE, LOSSES, REWRITTEN, SALVAGED};
 use salvage::{SalvagedFile, SsTableInventory};
 use tokio::time::Instant;
 

@@ -20,8 +20,9 @@ use lsm_tree::{CompressionType, InternalValue, Slice};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
+use super::DATABASE;
 use crate::engine::ColumnFamily;
-use crate::engine::files::if_present;
+use crate::engine::files::{if_present, make_private};
 use crate::engine::losses::KeyRange;
 use crate::format;
 
@@ -127,14 +128,14 @@ impl FileSummary {
         Ok((self.rewrite(target, entries.into_iter().map(Ok))?, lost.collect()))
     }
 
-    /// Writes `entries`, of which there is at least one, to a new file with this one's id.
+    /// Writes `entries`, of which there is at least one, to a new file with this one's id. `path` is directly in
+    /// the data directory.
     pub(super) fn rewrite(
         &self,
         path: &Path,
         entries: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
     ) -> lsm_tree::Result<Self> {
-        if_present(fs::remove_file(path))?;
-        let mut writer = Writer::new(path.to_owned(), self.id, 0)?
+        let mut writer = create_private(path, self.id)?
             .use_data_block_compression(COMPRESSION)
             .use_partitioned_index()
             .use_partitioned_filter();
@@ -151,6 +152,18 @@ impl FileSummary {
         let (_, checksum) = writer.finish()?.ok_or(lsm_tree::Error::Unrecoverable)?;
         Ok(Self { checksum: checksum.into_u128(), first_key, last_key, ..self.clone() })
     }
+}
+
+/// Creates a private file at `path`, which is directly in the data directory. The library takes a file's mode from the umask,
+/// so the file begins in the database's directory, which is always private.
+fn create_private(path: &Path, id: u64) -> lsm_tree::Result<Writer> {
+    let hidden = path.with_file_name(DATABASE).join("empty.new");
+    if_present(fs::remove_file(&hidden))?;
+    let writer = Writer::new(hidden.clone(), id, 0)?;
+    // Some file systems have no modes, of which the node has warned at its start.
+    make_private(&hidden).ok();
+    fs::rename(hidden, path)?;
+    Ok(writer)
 }
 
 /// Reads the data blocks of a file in order, past the block cache. Each block comes with its size on disk.

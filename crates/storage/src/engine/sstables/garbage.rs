@@ -18,7 +18,7 @@ use crate::engine::writer::Memtables;
 use crate::engine::{ColumnFamily, files};
 
 /// The file in the data directory to which an SSTable is rewritten.
-pub(super) const REWRITING: &str = "rewriting";
+pub(in crate::engine) const REWRITING: &str = "rewriting";
 /// A record counts as removed if its successor is shorter by this factor, as the tombstone of a large value is.
 const SHRUNK_FACTOR: usize = 8;
 

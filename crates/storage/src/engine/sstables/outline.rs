@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::file::data_blocks;
 use super::handles::{FileHandle, FileOpener};
 use super::runs::{Entry, EntryValue};
-use crate::engine::files::if_present;
+use crate::engine::files::{create_private_directory, if_present};
 
 /// The directory of the outlines within the data directory.
 pub(in crate::engine) const OUTLINES: &str = "outlines";
@@ -98,7 +98,7 @@ impl Outline {
     pub(super) fn write(opener: &FileOpener, table: &Table) -> lsm_tree::Result<Self> {
         let segments = divide(table)?;
         let path = Self::path(&opener.root, table);
-        fs::create_dir_all(opener.root.join(OUTLINES))?;
+        create_private_directory(&opener.root.join(OUTLINES))?;
         if_present(fs::remove_file(&path))?;
         let mut writer = Writer::new(path, table.id(), 0)?;
         for segment in &segments {

@@ -12,7 +12,7 @@ use super::garbage::REWRITING;
 use super::handles::FileOpener;
 use super::split_by_family;
 use crate::engine::ColumnFamily;
-use crate::engine::files::{self, LoadedFile, if_present};
+use crate::engine::files::{self, LoadedFile, create_private_directory, if_present};
 use crate::engine::losses::{KeyRange, LossReport};
 use lsm_tree::AnyTree;
 use lsm_tree::file::TABLES_FOLDER;
@@ -44,6 +44,8 @@ pub(in crate::engine) const CATALOG: &str = "catalog";
 pub(in crate::engine) const LOSSES: &str = "losses";
 /// The file with the summary of the SSTable that was last rewritten without its garbage.
 pub(in crate::engine) const REWRITTEN: &str = "rewritten";
+/// The file of a [`SalvagedFile`].
+pub(in crate::engine) const SALVAGED: &str = "salvaged.new";
 
 impl SsTableInventory {
     /// Opens the SSTables in the data directory of `opener`, creating them if there are none. Repairs the
@@ -62,12 +64,14 @@ impl SsTableInventory {
             None if has_catalog => {
                 inventory
                     .report("the SSTable manifest is corrupt or missing; the catalog has a second copy")?;
+                create_private_directory(&database)?;
                 fs::create_dir_all(database.join(TABLES_FOLDER))?;
                 inventory.catalog.manifest.restore(&database)?;
                 true
             }
             None if files.is_empty() => {
                 if_present(fs::remove_dir_all(&database))?;
+                create_private_directory(&database)?;
                 false
             }
             None => return Err(lsm_tree::Error::Unrecoverable),
@@ -244,7 +248,7 @@ impl SalvagedFile {
     }
 
     pub(super) fn path(root: &Path) -> PathBuf {
-        root.join("salvaged.new")
+        root.join(SALVAGED)
     }
 }
 

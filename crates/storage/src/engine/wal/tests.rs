@@ -1,12 +1,15 @@
 //! Tests of WAL encoding and recovery, including torn, corrupt and missing batches.
 
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
 use chinwag_safety::SafetyRule;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::*;
-use crate::engine::device::SystemDevice;
+use crate::engine::device::{SystemDevice, write_padding};
 use crate::engine::losses::KeyRange;
 
 fn batch(number: u64) -> WriteBatch {
@@ -80,9 +83,9 @@ fn torn_tail_is_discarded() {
     let whole = encode_batches(1..=2).len();
     let bytes = encode_batches(1..=3);
     for end in whole..bytes.len() {
-        for zeros in [0, 50] {
+        for (zeros, padding) in [(0, 0), (50, 0), (0, 200), (50, 200)] {
             let torn = [&bytes[..end], &vec![0; zeros]].concat();
-            let recovery = recover_segments(&[&torn], 0);
+            let recovery = recover_segments(&[&[&torn[..], &vec![PADDING; padding]].concat()], 0);
             assert_eq!((recovery.last_batch, recovery.gaps()), (2, 0), "{end} bytes and {zeros} zeros");
             assert_eq!(last(&recovery), Some(Some("2".into())));
             assert_eq!(recovery.losses.is_tail_uncertain, torn.len() > whole);
@@ -126,6 +129,36 @@ fn frames_inside_a_corrupt_value_are_not_replayed() {
     assert_eq!((recovery.last_batch, recovery.gaps()), (4, 0));
 }
 
+/// A disk that pads on every file system, and does not wait for syncs.
+#[derive(Debug)]
+struct InPlaceDevice;
+
+impl Device for InPlaceDevice {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        SystemDevice.read(path)
+    }
+
+    fn append(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        SystemDevice.append(file, path, bytes)
+    }
+
+    fn pad(&self, file: &File, _path: &Path, range: Range<u64>) -> io::Result<()> {
+        write_padding(file, range)
+    }
+
+    fn allocate(&self, file: &File, path: &Path, range: Range<u64>) -> io::Result<()> {
+        SystemDevice.allocate(file, path, range)
+    }
+
+    fn sync(&self, _file: &File, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn free_bytes(&self, _directory: &Path) -> Option<u64> {
+        None
+    }
+}
+
 /// A WAL with a sync log, in which each batch is one change.
 struct TestWal {
     directory: TempDir,
@@ -136,7 +169,7 @@ impl TestWal {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let directories = WalDirectories::within(directory.path());
-        let wal = Wal::begin(Arc::new(SystemDevice), directories, 1, 0, Metadata::new()).unwrap();
+        let wal = Wal::begin(Arc::new(InPlaceDevice), directories, 1, 0, Metadata::new()).unwrap();
         Self { directory, wal }
     }
 
@@ -149,8 +182,13 @@ impl TestWal {
     fn append(&mut self, batch: &WriteBatch) -> &mut Self {
         let mut batches = WalBuffer::default();
         batches.append(self.wal.written + 1, batch);
+        assert!(self.wal.allocate(&batches));
         self.wal.append(&batches).unwrap();
         self
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.wal.segment.wal.file.metadata().unwrap().len()
     }
 
     fn remove(&mut self, family: ColumnFamily, key: &str) -> &mut Self {
@@ -203,6 +241,50 @@ fn corrupt_batch_after_last_recorded_sync_makes_the_tail_uncertain() {
     let recovery = votes.write(ColumnFamily::Registers, "x", "fresh").flip("fresh").recover();
     assert!(recovery.losses.is_tail_uncertain);
     assert_eq!((recovery.losses.corruptions.len(), recovery.losses.ranges.len()), (0, 0));
+}
+
+#[test]
+fn few_syncs_change_the_length_of_a_segment() {
+    // Each case has the bytes of a sync, and the most syncs of 128 that may change the length.
+    for (bytes, changes_max) in [(100, 1), (10_000, 4), (100_000, 13)] {
+        let mut wal = TestWal::new();
+        let mut batch = WriteBatch::default();
+        batch.put(ColumnFamily::Keys, "key", vec![PADDING; bytes]);
+        let mut lengths = Vec::from_iter((0..128).map(|_| wal.append(&batch).sync().file_bytes()));
+        lengths.dedup();
+        assert!(lengths.len() <= changes_max, "{bytes} bytes: {lengths:?}");
+        let recovery = wal.recover();
+        assert!(recovery.last_batch == 128 && recovery.losses.is_empty(), "{:?}", recovery.losses);
+    }
+}
+
+#[test]
+fn a_large_sync_adds_no_padding() {
+    let mut wal = TestWal::new();
+    let mut batch = WriteBatch::default();
+    batch.put(ColumnFamily::Keys, "key", vec![0; 1 << 20]);
+    assert_eq!(wal.append(&batch).sync().file_bytes(), wal.wal.bytes());
+}
+
+/// A power loss can take the sync log's record of an acknowledged vote. Only the WAL then shows that the vote is lost.
+#[test]
+fn zeros_in_place_of_the_last_batch_are_not_taken_for_padding() {
+    let mut votes = TestWal::new();
+    let start = votes.write(ColumnFamily::Registers, "x", "old").sync().wal.bytes();
+    let end = votes.write(ColumnFamily::Registers, "x", "fresh").wal.bytes();
+    assert!(votes.recover().losses.is_empty());
+    let file = &votes.wal.segment.wal.file;
+    file.write_all_at(&vec![0; usize::try_from(end - start).unwrap()], start).unwrap();
+    assert!(votes.recover().losses.is_tail_uncertain);
+}
+
+#[test]
+fn padding_in_place_of_a_synced_batch_is_corruption() {
+    let mut votes = TestWal::new();
+    let start = votes.write(ColumnFamily::Registers, "x", "old").sync().wal.bytes();
+    let end = votes.write(ColumnFamily::Registers, "x", "fresh").sync().wal.bytes();
+    write_padding(&votes.wal.segment.wal.file, start..end).unwrap();
+    assert_eq!(lost_votes(&votes.recover()), [KeyRange::single(b"x")]);
 }
 
 #[test]
