@@ -51,13 +51,8 @@ const COPIED_BYTES_MAX: usize = 64 << 10;
 const HEADROOM_BYTES: u64 = 1 << 20;
 /// The byte with which a segment is padded. Version 0.5.0 takes padding for a torn batch, unless the engine was closed.
 pub(super) const PADDING: u8 = 0xA5;
-/// New padding has room for this many syncs of the same size as the current one, within the following limits.
-const PADDED_SYNCS: u64 = 32;
-const PADDING_BYTES_MIN: u64 = 64 << 10;
-/// Few syncs have to wait for padding, but each of them should not wait for long.
-const PADDING_BYTES_MAX: u64 = HEADROOM_BYTES;
-/// A sync of more bytes adds no padding, because writing each byte twice would cost more than the second flush.
-const PADDED_SYNC_BYTES_MAX: u64 = 256 << 10;
+/// The length of new padding. A sync of more bytes adds none, because another such sync would not fit into it.
+const PADDING_BYTES: u64 = 256 << 10;
 /// An upper bound on the bytes of one `Synced` and one `Closed` entry of the sync log, without any changes.
 const SYNC_ENTRIES_BYTES_MAX: usize = 128;
 
@@ -167,9 +162,8 @@ impl AppendFile {
     /// Syncs the file. Adds padding first if the frames have outgrown it, but only within the allocated space.
     fn pad_and_sync(&mut self, device: &dyn Device) -> io::Result<()> {
         let unsynced_bytes = self.bytes - std::mem::replace(&mut self.synced_bytes, self.bytes);
-        let wanted = (PADDED_SYNCS * unsynced_bytes).clamp(PADDING_BYTES_MIN, PADDING_BYTES_MAX);
-        let padding = self.bytes..self.allocated_bytes.min(self.bytes + wanted);
-        if self.bytes > self.padded_bytes && unsynced_bytes <= PADDED_SYNC_BYTES_MAX && !padding.is_empty() {
+        let padding = self.bytes..self.allocated_bytes.min(self.bytes + PADDING_BYTES);
+        if self.bytes > self.padded_bytes && unsynced_bytes <= PADDING_BYTES && !padding.is_empty() {
             self.padded_bytes = padding.end;
             match device.pad(&self.file, &self.path, padding) {
                 // The file system could not allocate in advance. The batches do not need the padding.
