@@ -18,6 +18,8 @@ from statistics import mean
 # Each case is a link latency in milliseconds and a request rate. The rates keep the stale reads far from 100 %.
 CASES = [(0.5, 600), (2, 600), (20, 200), (100, 50)]
 FLAGS = "--nodes 3 --consistency one --workload a --records 2 --clients 6 --duration 20s --json".split()
+# The time of a real sync varies too much for a simulation with fixed delays.
+BUFFERED = "--set=simulation.durability=buffered"
 
 
 def run(chinwag, rate, times_ms, *flags):
@@ -45,14 +47,15 @@ def main():
     print("|--:" * 7 + "|", flush=True)
     ratios = []
     for latency_ms, rate in CASES:
-        live, operations = run(chinwag, rate, {"links.latency": latency_ms}, "--live")
+        live, operations = run(chinwag, rate, {"links.latency": latency_ms}, "--live", BUFFERED)
         times_ms = {
             "links.latency": live["delays"]["link_ms"],
             "simulation.client_latency": live["delays"]["client_ms"],
             "simulation.sync_time": log_write_ms(operations),
         }
-        in_memory, _ = run(chinwag, rate, times_ms)
-        with_log, _ = run(chinwag, rate, times_ms, "--set=disk.durability=fsync")
+        links_ms = {name: ms for name, ms in times_ms.items() if name != "simulation.sync_time"}
+        in_memory, _ = run(chinwag, rate, links_ms, BUFFERED)
+        with_log, _ = run(chinwag, rate, times_ms)
         ratios += [summary["stale"]["rate"] / live["stale"]["rate"] for summary in (in_memory, with_log)]
         cells = [f"{latency_ms} ms", *(f"{ms:.2f} ms" for ms in times_ms.values())]
         cells += [f"{100 * summary['stale']['rate']:.1f} %" for summary in (live, in_memory, with_log)]

@@ -61,7 +61,7 @@ impl NodeSettings {
         let every = |time: Option<_>| {
             time.map_or_else(|| "off".to_owned(), |it| format!("every {}", format_duration(it)))
         };
-        // A live node stores its data as a default node does.
+        // A live node has the default storage engine.
         let disk = self.scenario.disk.filter(|_| is_simulated);
         let is_nearest = self.read_fanout == ReadFanout::Nearest;
         let is_blocking = self.read_repair == ReadRepair::Blocking;
@@ -95,17 +95,19 @@ impl NodeSettings {
         let storage = [
             self.preset.as_ref().map(|preset| format!("the {preset} preset")),
             (is_simulated && disk.is_none()).then(|| "data in memory".to_owned()),
-            disk.filter(|disk| disk.durability == DiskDurability::Fsync)
-                .map(|_| "a sync for every write".to_owned()),
+            (!self.syncs_writes()).then(|| "no sync before a write is acknowledged".to_owned()),
             disk.map(|disk| format!("memtables of {} bytes", disk.memtable_bytes)),
         ];
         replication.into_iter().filter(|_| !self.kind.has_registers()).chain(storage).flatten().collect()
     }
 
+    fn syncs_writes(&self) -> bool {
+        self.scenario.simulation.durability == DiskDurability::Fsync || self.kind.has_registers()
+    }
+
     fn simulated_times(&self, is_simulated: bool) -> Vec<String> {
         let settings = self.scenario.simulation;
-        // Without a disk, only the votes on registers wait for a sync.
-        let has_syncs = self.scenario.disk.is_some() || self.kind.has_registers();
+        let has_syncs = self.syncs_writes() || self.scenario.disk.is_some();
         let speeds = [("client latency", settings.client_latency), ("service time", settings.service_time)];
         let speeds = speeds.into_iter().chain(has_syncs.then_some(("sync time", settings.sync_time)));
         let delays = [
@@ -279,7 +281,10 @@ mod tests {
                 "reads from the nearest replicas, blocking read repair, a speculative retry after 50ms, data in \
                  memory",
             ),
-            ("replication.anti_entropy = '10s'\n[disk]", "a sync for every write, memtables of 32768 bytes"),
+            (
+                "replication.anti_entropy = '10s'\nsimulation.durability = 'buffered'\n[disk]",
+                "no sync before a write is acknowledged, memtables of 32768 bytes",
+            ),
             (
                 "topology.preset = 'four-node'\n\
                  replication = { anti_entropy = 'off', read_repair = 'off', hinted_handoff = 'off' }",
@@ -288,8 +293,7 @@ mod tests {
             ),
         ] {
             let text = describe_settings([&configuration(settings)], true).replace("\n  ", " ");
-            let sync = if settings.contains("[disk]") { ", sync time 1ms" } else { "" };
-            let times = format!("Simulation settings: client latency 50us, service time 4us{sync}.");
+            let times = "Simulation settings: client latency 50us, service time 4us, sync time 1ms.";
             assert_eq!(text, format!("{CLIENTS}Unlike a default node: {expected}.\n{times}\n"));
         }
     }
@@ -307,7 +311,7 @@ mod tests {
         assert_eq!(
             describe_settings(&swept, true),
             format!(
-                "{CLIENTS}Unlike a default node: data in memory.\nSimulation settings: client latency 50us, service time 4us.\n"
+                "{CLIENTS}Unlike a default node: data in memory.\nSimulation settings: client latency 50us, service time 4us, sync time 1ms.\n"
             )
         );
         assert_eq!(describe_settings([&serde_json::json!({ "store": "etcd" })], false), "");

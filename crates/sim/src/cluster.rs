@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chinwag_client::{Client, ClusterSecret};
 use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, IoFaultKind, Slowdown};
+use chinwag_node::storage::Durability;
 use chinwag_node::{Config, CrashReport, Environment, Node};
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
@@ -70,6 +71,11 @@ impl SimCluster {
     /// Returns the testbed that the nodes run on.
     pub const fn testbed(&self) -> &Testbed {
         &self.testbed
+    }
+
+    /// See [`Testbed::set_durability`].
+    pub const fn set_durability(&mut self, durability: Durability) {
+        self.testbed.set_durability(durability);
     }
 
     /// Returns the cluster's random number generator. A draw changes the seeds of the nodes that start later.

@@ -9,9 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_fuzz_net::{
-    DiskDurability, DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind, SimulationSettings,
-};
+use chinwag_fuzz_net::{DiskFault, DiskFile, DiskSettings, FileCorruption, IoFaultKind, SimulationSettings};
 use chinwag_node::storage::{
     CorruptedRecords, CorruptionKind, DiskOptions, Durability, Engine, EngineOpenError, FileKind, IoFault,
     MemoryEngine, SimulatedDisk,
@@ -71,18 +69,10 @@ impl Disks {
     /// Fails if the temporary directory for the disks cannot be created.
     pub fn new(settings: Option<DiskSettings>, seed: u64) -> io::Result<Self> {
         let Some(settings) = settings else { return Ok(Self::in_memory()) };
-        let durability = match settings.durability {
-            DiskDurability::Buffered => Durability::Buffered,
-            DiskDurability::Fsync => Durability::Fsync,
-        };
         let kind = DiskKind::Faulty(Box::new(FaultyDisks {
             disks: BTreeMap::new(),
             corrupted: BTreeMap::new(),
-            options: DiskOptions {
-                durability,
-                memtable_bytes: Some(settings.memtable_bytes),
-                ..DiskOptions::default()
-            },
+            options: DiskOptions { memtable_bytes: Some(settings.memtable_bytes), ..DiskOptions::default() },
             rng: StdRng::seed_from_u64(seed),
             directory: tempfile::Builder::new().prefix("chinwag-disks-").tempdir()?,
         }));
@@ -99,9 +89,10 @@ impl Disks {
     pub(crate) fn open(
         &mut self,
         node: &str,
+        durability: Durability,
         runtime: &dyn quinn::Runtime,
     ) -> Result<Arc<dyn Engine>, EngineOpenError> {
-        let syncs = Arc::new(SyncSchedule::new(self.sync_time));
+        let syncs = Arc::new(SyncSchedule::new(self.sync_time, durability));
         self.syncs.insert(node.to_owned(), syncs.clone());
         let inner: Arc<dyn Engine> = match &mut self.kind {
             DiskKind::InMemory(engines) => {
@@ -112,7 +103,7 @@ impl Disks {
                 engine
             }
             DiskKind::Faulty(disks) => {
-                let options = disks.options;
+                let options = DiskOptions { durability, ..disks.options };
                 let syncs = syncs.clone();
                 let (engine, workers) =
                     disks.disk(node).open_paced(&options, move || syncs.clone().finish_current())?;

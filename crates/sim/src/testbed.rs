@@ -13,10 +13,10 @@ use std::{io, iter};
 
 use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsEnvironment, TlsIdentity, client};
 use chinwag_fuzz_net::{
-    ClockOffset, DiskFault, FaultTable, FaultySocket, Scenario, SimNet, SimRuntime, SimSocket,
-    SimulationSettings,
+    ClockOffset, DiskDurability, DiskFault, FaultTable, FaultySocket, Scenario, SimNet, SimRuntime,
+    SimSocket, SimulationSettings,
 };
-use chinwag_node::storage::{DiskEngine, DiskOptions, Engine};
+use chinwag_node::storage::{DiskEngine, DiskOptions, Durability, Engine};
 use chinwag_node::{Environment, RequestTracer, SocketFactory, UdpSockets, WallClock};
 use chinwag_protocol::ids::{SeededIds, initial_id_provider};
 use chinwag_protocol::pinned;
@@ -71,6 +71,8 @@ pub struct Testbed {
     tracer: Option<Arc<dyn RequestTracer>>,
     /// The simulated time that a node needs for one request. The default is zero.
     service_time: Duration,
+    /// The setting with which nodes start.
+    durability: Durability,
     /// Each simulated node's processor, by node name.
     processors: BTreeMap<String, Arc<Processor>>,
     longest_busy_period: Arc<parking_lot::Mutex<Duration>>,
@@ -145,15 +147,24 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// Sets the speed of a simulation's clients, processors and disks. A live testbed is left unchanged.
+    /// Sets the nodes' durability, and the speed of a simulation's clients, processors and disks.
     #[must_use]
     pub fn with_speed(mut self, settings: SimulationSettings) -> Self {
+        self.durability = match settings.durability {
+            DiskDurability::Buffered => Durability::Buffered,
+            DiskDurability::Fsync => Durability::Fsync,
+        };
         if let TestbedKind::Simulated { net, disks, .. } = &mut self.kind {
             net.set_client_latency(settings.client_latency);
             disks.sync_time = settings.sync_time;
             self.service_time = settings.service_time;
         }
         self
+    }
+
+    /// Sets the durability of the nodes that start from now on. The default is that of a real node.
+    pub const fn set_durability(&mut self, durability: Durability) {
+        self.durability = durability;
     }
 
     /// Makes all nodes report their trace events to `tracer`. By default, requests are not traced. Tracing
@@ -206,6 +217,7 @@ impl Testbed {
             clocks: BTreeMap::new(),
             tracer: None,
             service_time: Duration::ZERO,
+            durability: Durability::default(),
             processors: BTreeMap::new(),
             longest_busy_period: Arc::default(),
             initial_window: Arc::default(),
@@ -242,8 +254,9 @@ impl Testbed {
         let runtime = self.runtime.for_node(node);
         let (sockets, tls, engine): (Arc<dyn SocketFactory>, _, _) = match &mut self.kind {
             TestbedKind::Live { directory } => {
+                let options = DiskOptions { durability: self.durability, ..DiskOptions::default() };
                 let engine: Arc<dyn Engine> = Arc::new(
-                    DiskEngine::open(directory.join(node), DiskOptions::default())
+                    DiskEngine::open(directory.join(node), options)
                         .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?,
                 );
                 let sockets = LiveSockets { node: node.to_owned(), table: self.table.clone() };
@@ -251,7 +264,7 @@ impl Testbed {
             }
             TestbedKind::Simulated { net, disks, .. } => {
                 let disk = disks
-                    .open(node, &*runtime)
+                    .open(node, self.durability, &*runtime)
                     .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?;
                 let sockets = SimulatedSockets { node: node.to_owned(), net: net.clone() };
                 let tls =

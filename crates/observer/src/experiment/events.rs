@@ -308,7 +308,7 @@ fn has_steady_links(scenario: &Scenario) -> bool {
 
 /// True if a power loss can destroy acknowledged writes.
 pub(super) fn is_buffered(scenario: &Scenario) -> bool {
-    scenario.disk().is_some_and(|disk| disk.durability == DiskDurability::Buffered)
+    scenario.simulation.durability == DiskDurability::Buffered
 }
 
 fn describe(action: &ScenarioAction) -> String {

@@ -92,7 +92,8 @@ impl Experiment {
             if self.scenario.needs_simulation() {
                 return Err(ExperimentError::NeedsSimulation);
             }
-            let testbed = Testbed::live(FaultTable::new(self.seed), directory, clock);
+            let testbed = Testbed::live(FaultTable::new(self.seed), directory, clock)
+                .with_speed(self.scenario.simulation);
             Box::pin(self.run_on_testbed(testbed, options)).await
         })
     }

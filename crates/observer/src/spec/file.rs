@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use chinwag_fuzz_net::LinkFaults;
+use chinwag_fuzz_net::{DiskDurability, LinkFaults};
 
 use super::document::{ALTERNATIVES, Document, Override, replaces};
 use super::error::{SpecError, SpecProblem};
@@ -134,6 +134,7 @@ impl ExperimentFile {
             let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
                 ("topology.preset", spec.topology.preset.is_some()),
                 ("watch", spec.scenario.watch),
+                ("simulation.durability", spec.scenario.simulation.durability == DiskDurability::Buffered),
                 (
                     "workload.workload",
                     spec.kind().has_registers() || spec.kind().is_typed() || spec.workload.has_scans(),

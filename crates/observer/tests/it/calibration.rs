@@ -24,9 +24,15 @@ use chinwag_observer::measures::ResultTable;
 use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::summary::RunSummary;
 
+/// Parses the experiment file `text`. The known answers leave out the time of a sync, so writes wait for none unless the file
+/// says so.
+fn parse(text: impl Into<String>) -> ExperimentFile {
+    ExperimentFile::parse("calibration.toml", text).unwrap().with_default("simulation.durability", "buffered")
+}
+
 /// Simulates the first treatment of the experiment file `text`.
 fn simulate(text: &str, seed: u64) -> ExperimentResults {
-    let spec = ExperimentFile::parse("calibration.toml", text).unwrap().resolve(&[]).unwrap();
+    let spec = parse(text).resolve(&[]).unwrap();
     spec.experiment(seed).unwrap().simulate(RunOptions::default()).unwrap()
 }
 

@@ -16,14 +16,20 @@ use crate::EngineInterceptor;
 #[derive(Debug)]
 pub(super) struct SyncSchedule {
     sync_time: Duration,
+    durability: Durability,
     /// The period of the last sync that was scheduled.
     last: Mutex<Range<Instant>>,
     timer: PreciseTimer,
 }
 
 impl SyncSchedule {
-    pub(super) fn new(sync_time: Duration) -> Self {
-        Self { sync_time, last: Mutex::new(Instant::now()..Instant::now()), timer: PreciseTimer::simulated() }
+    pub(super) fn new(sync_time: Duration, durability: Durability) -> Self {
+        Self {
+            sync_time,
+            durability,
+            last: Mutex::new(Instant::now()..Instant::now()),
+            timer: PreciseTimer::simulated(),
+        }
     }
 
     /// Returns the time at which a batch that is submitted now is committed. Batches commit in order, so a
@@ -54,7 +60,7 @@ impl SyncSchedule {
 /// A commit resolves when the schedule allows.
 impl EngineInterceptor for SyncSchedule {
     fn commit(&self, inner: &dyn Engine, batch: WriteBatch) -> Commit {
-        let syncs_every_write = matches!(inner.durability(), Some(Durability::Fsync));
+        let syncs_every_write = self.durability == Durability::Fsync;
         let time = self.submit(batch.is_synced() || (syncs_every_write && !batch.is_empty()));
         let commit = inner.commit(batch);
         if time > Instant::now() { commit.not_before(time, self.timer.sleep_until(time)) } else { commit }
@@ -71,7 +77,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn batches_that_arrive_during_a_sync_share_the_next_sync() {
-        let syncs = Arc::new(SyncSchedule::new(Duration::from_millis(10)));
+        let syncs = Arc::new(SyncSchedule::new(Duration::from_millis(10), Durability::Buffered));
         let engine = InterceptedEngine { inner: Arc::new(MemoryEngine::new()), interceptor: syncs };
         let synced = || WriteBatch::default().synced();
         let start = Instant::now();

@@ -60,19 +60,19 @@ const SCAN_WAIT_MAX: Duration = Duration::from_millis(10);
 pub enum Durability {
     /// A write is acknowledged once the operating system has it. It survives a process crash, but not a power
     /// loss.
-    #[default]
     Buffered,
     /// Like `Buffered`, but each write is synced within this interval, which bounds the writes that a power
     /// loss can drop.
     Interval(Duration),
     /// A write is acknowledged once it is synced to disk. Concurrent writes share one sync (group commit).
+    #[default]
     Fsync,
 }
 
 /// The options of a [`DiskEngine`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskOptions {
-    /// The point at which a write is acknowledged. Default: `Buffered`.
+    /// The point at which a write is acknowledged. Default: `Fsync`.
     pub durability: Durability,
     /// The memory budget in bytes for the block cache, the memtables and the write queue. When the memtables
     /// and the queue fill their share, writes are rejected until the disk catches up. Default: 128 MiB.

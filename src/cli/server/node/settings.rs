@@ -209,10 +209,10 @@ pub(super) struct NodeSettings {
     #[arg(long, env = "CHINWAG_REPAIR_BANDWIDTH", value_name = "BYTES")]
     #[arg(help_heading = "Repair", hide_short_help = true)]
     repair_bandwidth: Option<u64>,
-    /// When a write is acknowledged: buffered, fsync, or a sync interval such as 1s [default: buffered]
+    /// When a write is acknowledged: fsync, buffered, or a sync interval such as 1s [default: fsync]
     ///
-    /// `buffered` acknowledges a write once the operating system has it, so the write survives a process
-    /// crash but not a power loss. `fsync` acknowledges a write once it is synced to disk. With an interval
+    /// `fsync` acknowledges a write once it is synced to disk. `buffered` acknowledges a write once the
+    /// operating system has it, so the write survives a process crash but not a power loss. With an interval
     /// such as 1s, the node acknowledges writes as with `buffered`, and syncs each write to disk within that
     /// interval.
     #[arg(long, env = "CHINWAG_DURABILITY", value_name = "WHEN")]
@@ -548,7 +548,8 @@ impl NodeSettings {
 
     pub(super) fn durability(&self) -> Result<Durability, NodeCommandError> {
         match self.durability.as_deref() {
-            None | Some("buffered") => Ok(Durability::Buffered),
+            None => Ok(Durability::default()),
+            Some("buffered") => Ok(Durability::Buffered),
             Some("fsync") => Ok(Durability::Fsync),
             Some(text) => Ok(Durability::Interval(parse_time("durability", text)?)),
         }

@@ -8,7 +8,6 @@ use chinwag_observer::advise::AdviceVerdict;
 use chinwag_observer::batch::BatchRunner;
 use chinwag_observer::measures::Measure;
 use chinwag_observer::results::Shard;
-use chinwag_observer::spec::ExperimentFile;
 use serde_json::{Value, json};
 
 use super::table::Known::{self, Exactly, WithinPercent};
@@ -82,7 +81,7 @@ fn sweep_matches_closed_forms() {
             "{THREE_NODES}\nsweep.seeds = 2\n{settings}\n\
              workload = {{ workload = 'a', keys = 'uniform', records = 40, clients = 3 }}"
         );
-        let grid = ExperimentFile::parse("x.toml", text).unwrap().grid(&[]).unwrap();
+        let grid = super::parse(text).grid(&[]).unwrap();
         BatchRunner::default().sweep(&grid, Shard::WHOLE, &mut |_| {}).unwrap().points.remove(0).results
     };
     let mut table = Table::default();

@@ -13,7 +13,6 @@ use chinwag_observer::experiment::{
     SystemUnderTest,
 };
 use chinwag_observer::measures::Measure;
-use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::summary::RunSummary;
 use chinwag_observer::workload::Workload;
 use chinwag_sim::virtual_time_runtime;
@@ -128,7 +127,7 @@ impl SystemUnderTest for PlantedStore {
 fn run(text: &str, response: fn(&Operation) -> Response) -> ExperimentResults {
     let topology = "replication = { n = 2, consistency = 'one' }\ntopology.rtt_ms = [[1, 2], [2, 1]]\n\
                     topology.regions = [{ name = 'a', nodes = 1 }, { name = 'b', nodes = 1 }]";
-    let file = ExperimentFile::parse("planted.toml", format!("{text}\n{topology}")).unwrap();
+    let file = super::parse(format!("{text}\n{topology}"));
     let mut experiment = file.with_default("arrivals", "fixed").resolve(&[]).unwrap().experiment(1).unwrap();
     experiment.workload = Workload { context_share: 0.0, deletes: 0.0, ..experiment.workload };
     let results = virtual_time_runtime().block_on(async {

@@ -9,7 +9,6 @@ use chinwag_observer::batch::BatchRunner;
 use chinwag_observer::compare::{ComparedRun, Comparison};
 use chinwag_observer::measures::{Measure, ResultTable};
 use chinwag_observer::overview::overview;
-use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::summary::RepeatedRun;
 use chinwag_observer::sweep::{SweepResults, TrialConfiguration};
 use serde_json::json;
@@ -198,7 +197,7 @@ fn all_commands_agree_about_every_figure_of_one_configuration() {
             has_hits(Measure::Failed)
                 && (faults.is_empty() || [Measure::Stale, Measure::Lost].into_iter().all(has_hits))
         );
-        let grid = ExperimentFile::parse("x.toml", &text).unwrap().grid(&[]).unwrap();
+        let grid = super::parse(&text).grid(&[]).unwrap();
         let trial =
             TrialConfiguration { label: String::new(), spec: grid.points[0].spec.clone(), probe_delay: None };
         let sweep = SweepResults::new(&grid, [(0, seeds.map(|seed| trial.sample(seed).unwrap()).collect())]);

@@ -10,7 +10,6 @@ use chinwag_history::history::{DataModel, History, Operation, OperationKind, Ope
 use chinwag_node::Environment;
 use chinwag_node::storage::{Actor, ColumnFamily, Commit, Dot, Engine, KeyState, WriteBatch};
 use chinwag_observer::experiment::{ExperimentProgress, RunOptions};
-use chinwag_observer::spec::ExperimentFile;
 use chinwag_sim::{EngineInterceptor, InterceptedEngine, Testbed, virtual_time_runtime};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -62,8 +61,7 @@ impl EngineInterceptor for CommitLogger {
 
 /// Returns the history of the experiment with further `settings`, its time zero, and the committed records.
 fn run(settings: &str) -> (History, Instant, Vec<CommittedRecord>) {
-    let spec =
-        ExperimentFile::parse("x.toml", format!("{EXPERIMENT}{settings}")).unwrap().resolve(&[]).unwrap();
+    let spec = super::parse(format!("{EXPERIMENT}{settings}")).resolve(&[]).unwrap();
     let experiment = spec.experiment(1).unwrap();
     let log: Arc<Mutex<_>> = Arc::default();
     let shared = log.clone();
