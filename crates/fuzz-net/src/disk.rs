@@ -40,7 +40,7 @@ pub enum DiskDurability {
 /// A fault that is injected into a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
-    /// The crash that stopped the node was a power loss: a random subset of the unsynced pages is lost.
+    /// The crash that stopped the node was a power loss: all unsynced pages are lost, or a random subset of them.
     PowerLoss,
     /// A random file of a stopped node is corrupted at a random offset.
     Damage {

@@ -324,6 +324,8 @@ pub enum SafetyRule {
     DetectLostTail,
     /// A hole in the unsynced part of the write-ahead log does not count as corruption.
     TolerateUnsyncedHoles,
+    /// A node that has stopped with writes that may have been unsynced counts as incomplete, even if its log ends cleanly.
+    DoubtUnsyncedWrites,
     /// Whether a removal puts data at risk is judged by the configuration under which the nodes reported.
     AssessRiskInReportedEpoch,
 

@@ -160,6 +160,7 @@ impl FaultyDisks {
     /// Applies `fault` to a node's disk.
     fn apply(&mut self, node: &str, fault: DiskFault) -> io::Result<()> {
         match fault {
+            DiskFault::PowerLoss if self.rng.random() => self.disk(node).lose_all_unsynced(),
             DiskFault::PowerLoss => self.disk(node).lose_power(),
             DiskFault::Snapshot => self.disk(node).snapshot(),
             DiskFault::Rollback => self.disk(node).roll_back(),

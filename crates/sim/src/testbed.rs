@@ -31,6 +31,7 @@ use crate::congestion::InitialWindow;
 use crate::disks::{DiskKind, Disks};
 use crate::error::ClusterError;
 use crate::processor::Processor;
+use crate::{EngineInterceptor, InterceptedEngine};
 
 /// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -255,10 +256,14 @@ impl Testbed {
         let (sockets, tls, engine): (Arc<dyn SocketFactory>, _, _) = match &mut self.kind {
             TestbedKind::Live { directory } => {
                 let options = DiskOptions { durability: self.durability, ..DiskOptions::default() };
-                let engine: Arc<dyn Engine> = Arc::new(
+                let mut engine: Arc<dyn Engine> = Arc::new(
                     DiskEngine::open(directory.join(node), options)
                         .map_err(|source| ClusterError::Store { member: node.to_owned(), source })?,
                 );
+                if self.durability != Durability::Fsync {
+                    engine =
+                        Arc::new(InterceptedEngine { inner: engine, interceptor: Arc::new(SteadyPower) });
+                }
                 let sockets = LiveSockets { node: node.to_owned(), table: self.table.clone() };
                 (Arc::new(sockets), TlsEnvironment::default(), engine)
             }
@@ -476,6 +481,17 @@ fn client_config(identity: &TlsIdentity, rng: &mut StdRng) -> Result<quinn::Clie
     let mut config = client::quic_config(identity)?;
     config.initial_dst_cid_provider(initial_id_provider(rng));
     Ok(config)
+}
+
+/// Tells a live node that no crash loses its unsynced writes. The node would otherwise repair itself after each crash, unlike a
+/// simulated node with its data in memory, and unlike the stores that it may model.
+#[derive(Debug)]
+struct SteadyPower;
+
+impl EngineInterceptor for SteadyPower {
+    fn durability(&self, _inner: &dyn Engine) -> Option<Durability> {
+        None
+    }
 }
 
 /// Binds a node's real sockets behind the fault injector.

@@ -298,7 +298,7 @@ pub trait Engine: Send + Sync + Debug {
     /// Starts to release memory that the engine holds only for performance.
     fn release_memory(&self) {}
 
-    /// The durability level at which commits resolve. `None` for an engine without a disk.
+    /// The durability level at which commits resolve. `None` for an engine that cannot lose power, such as one without a disk.
     fn durability(&self) -> Option<Durability> {
         None
     }

@@ -41,6 +41,7 @@ mod stored_layout;
 mod time_index;
 mod tombstone_gc;
 mod typed;
+mod unsynced_writes;
 mod vote_losses;
 mod write;
 
@@ -99,7 +100,8 @@ const RELEASE_STEP_BYTES: u64 = 16 << 20;
 /// every later call immediately, and durable when the commit resolves; only then may it be acknowledged. A
 /// commit need not be awaited before the next call. A read waits for the disk, unless it runs within [`ReadAttempts`].
 ///
-/// Dropping a store without [`close`](Self::close) is equivalent to a crash: the durable state is consistent.
+/// Dropping a store without [`close`](Self::close) is equivalent to a crash: the durable state is consistent. Unless
+/// the engine syncs every write, the next start then finds all replica groups [incomplete](Self::synced_epoch).
 #[derive(Debug)]
 pub struct Store {
     engine: Arc<dyn Engine>,
@@ -592,6 +594,7 @@ impl Store {
         }
         self.close_sizes();
         self.lock().close_lineage();
+        self.close_unsynced_writes();
         self.engine.close()
     }
 

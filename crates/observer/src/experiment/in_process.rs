@@ -272,7 +272,7 @@ fn ring_violations(cluster: &Cluster) -> impl Iterator<Item = InvariantViolation
 }
 
 /// Returns the first time at which a quorum of some key's replicas may have been lost. Each lost disk counts,
-/// and so does each removal, except for a removal that the cluster would reject. A data loss that the node
+/// as does each power loss without `fsync`, and each removal, except for a removal that the cluster would reject. A data loss that the node
 /// itself cannot detect ends the period at once.
 fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Workload) -> Option<Duration> {
     let n = usize::from(scenario.replication_factors().fold(plan.shape.n().get(), u8::min));
@@ -288,7 +288,7 @@ fn quorums_intact_until(scenario: &Scenario, plan: &ClusterPlan, workload: &Work
             ScenarioAction::Crash { lose_disk: true, .. } => lost += 1,
             ScenarioAction::Ring(change) => removed = (removed + change.remove.len()).min(n / 2),
             ScenarioAction::Disk { fault: DiskFault::Rollback, .. } => return true,
-            ScenarioAction::Disk { fault: DiskFault::PowerLoss, .. } if is_buffered(scenario) => return true,
+            ScenarioAction::Disk { fault: DiskFault::PowerLoss, .. } if is_buffered(scenario) => lost += 1,
             _ => {}
         }
         lost + removed >= quorum

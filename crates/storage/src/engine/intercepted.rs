@@ -45,6 +45,11 @@ pub trait EngineInterceptor: Debug + Send + Sync {
         None
     }
 
+    /// Returns the [durability](Engine::durability) to report.
+    fn durability(&self, inner: &dyn Engine) -> Option<Durability> {
+        inner.durability()
+    }
+
     /// Runs after the inner engine has been closed.
     fn closed(&self) {}
 }
@@ -141,7 +146,7 @@ impl Engine for InterceptedEngine {
     }
 
     fn durability(&self) -> Option<Durability> {
-        self.inner.durability()
+        self.interceptor.durability(&*self.inner)
     }
 
     fn close(&self) -> Result<(), CloseError> {

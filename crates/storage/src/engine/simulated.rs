@@ -220,6 +220,23 @@ impl SimulatedDisk {
         Ok(())
     }
 
+    /// Like [`lose_power`](Self::lose_power), but each file ends exactly where it was last synced. Nothing then shows that
+    /// writes are missing.
+    ///
+    /// # Errors
+    /// The operating system's error for the temporary files.
+    pub fn lose_all_unsynced(&self) -> io::Result<()> {
+        self.kill();
+        for (path, unsynced) in &mut self.device.0.lock().volatile {
+            if let Some(dirty) = unsynced.dirty.take()
+                && let Some(file) = if_present(File::options().write(true).open(path))?
+            {
+                file.set_len(dirty.start as u64)?;
+            }
+        }
+        self.lose_power()
+    }
+
     /// Copies the data directory as it is now, for [`roll_back`](Self::roll_back).
     ///
     /// # Errors

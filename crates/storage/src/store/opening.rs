@@ -234,6 +234,7 @@ fn open_with(
     inner.load_state(losses)?;
     let mut batch = WriteBatch::default();
     let is_intact = losses.is_empty() && inner.counters.corrupt_records == 0;
+    inner.open_unsynced_writes(previous_generation, &mut batch)?;
     inner.load_sizes(previous_generation, is_intact)?;
     inner.open_lineage(is_intact, &mut batch)?;
     put_identity(&mut batch, &inner.identity, inner.forest.layout());

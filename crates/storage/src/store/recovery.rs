@@ -93,8 +93,7 @@ impl StoreState {
         self.vote_losses.mark_lost(losses, self.forest.layout());
         self.withdraw_claims(&plan);
         if losses.is_tail_uncertain || losses.are_keys_rolled_back {
-            let groups: Vec<_> = self.synced_epochs.iter().map(|(group, _)| (group, None)).collect();
-            self.set_synced_epoch(&groups);
+            self.withdraw_synced_epochs();
         }
         if plan.rebuilds_index {
             self.restart_index();
@@ -115,6 +114,12 @@ impl StoreState {
         self.counters.corrupt_records += losses.corruptions.len() as u64;
         self.last_corruption = losses.corruptions.last().cloned().or_else(|| self.last_corruption.take());
         Ok(self.engine.commit(batch.synced()))
+    }
+
+    /// Makes all replica groups count as incomplete, until each has been compared with all other replicas.
+    pub(super) fn withdraw_synced_epochs(&mut self) {
+        let groups: Vec<_> = self.synced_epochs.iter().map(|(group, _)| (group, None)).collect();
+        self.set_synced_epoch(&groups);
     }
 
     fn plan_recovery(&self, losses: &LossReport) -> RecoveryPlan {

@@ -193,6 +193,12 @@ impl StoreState {
         Ok(())
     }
 
+    /// True if the stored sizes are those of a clean shutdown of `generation`.
+    pub(super) fn has_final_sizes_of(&mut self, generation: u64) -> Result<bool, ReadError> {
+        let saved: SavedSizes = self.decoded_metadata(METADATA_NAME)?.unwrap_or_default();
+        Ok(saved.exact_after == Some(generation))
+    }
+
     fn save_sizes(&self, exact_after: Option<u64>) {
         if self.engine.admit().is_err() {
             return;

@@ -23,6 +23,7 @@ mod sstable_corruption;
 mod time_index;
 mod tombstone_gc;
 mod typed;
+mod unsynced_writes;
 mod wal_corruption;
 
 use std::assert_matches;
