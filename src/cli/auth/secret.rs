@@ -128,7 +128,8 @@ fn rotate(path: &Path, fresh: [u8; ClusterSecret::BYTES]) -> Result<(), CliError
         file.as_file().set_permissions(before.permissions())?;
         writeln!(file, "{}", secret.expose())?;
         file.as_file().sync_all()?;
-        Ok(file.persist(path)?)
+        file.persist(&path)?;
+        sync_entry(&path)
     };
     replace().map_err(|source| SecretWriteError::Write { path: path.display().to_string(), source })?;
     output::print(match secret.rotation() {
@@ -170,7 +171,8 @@ fn write_new(path: &Path, line: &str) -> Result<(), SecretWriteError> {
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let write = || {
         let mut file = options.open(path)?;
-        let written = file.write_all(line.as_bytes()).and_then(|()| file.sync_all());
+        let written =
+            file.write_all(line.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| sync_entry(path));
         if written.is_err() {
             // A partial file would block the next attempt.
             std::fs::remove_file(path).ok();
@@ -181,6 +183,12 @@ fn write_new(path: &Path, line: &str) -> Result<(), SecretWriteError> {
         io::ErrorKind::AlreadyExists => SecretWriteError::Exists(path.display().to_string()),
         _ => SecretWriteError::Write { path: path.display().to_string(), source },
     })
+}
+
+/// Makes the name of the file at `path` survive a power loss.
+fn sync_entry(path: &Path) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    File::open(path.parent().unwrap_or(&path))?.sync_all()
 }
 
 /// Prints a hint about file permissions. If standard output is redirected, the shell created the file with

@@ -241,6 +241,7 @@ impl SessionTokens {
             )
         }))
         .await;
+        self.store.barrier().await.ok();
     }
 
     /// Stops all sessions from waiting for `versions`, and for any configuration up to `epoch`.

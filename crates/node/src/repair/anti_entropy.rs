@@ -282,7 +282,7 @@ pub(crate) async fn handle_compare_roots(
         Ok(differing) => differing,
         Err(mismatch) => return PeerResponse::Failed(mismatch.to_string()),
     };
-    if let Err(error) = repair.store.barrier().await {
+    if let Err(error) = repair.store.comparison_barrier(cutoff).await {
         return PeerResponse::Failed(error.to_string());
     }
     repair.exchange_status.record_comparison(from, &known, &differing);
@@ -404,7 +404,7 @@ async fn find_differing(
         groups.iter().filter_map(|&group| Some((group, repair.root(group, cutoff, &mut compared_clocks)?)));
     let digests: Vec<(ReplicaGroup, Digest)> = digests.collect();
     let roots = RootHashes::new(repair.exchanges.tree_key.id(), cutoff, salt, digests.iter().copied());
-    repair.store.barrier().await?;
+    repair.store.comparison_barrier(cutoff).await?;
     let response = timeout(PEER_TIMEOUT, repair.topology.replica_rpc().compare_roots(peer, roots)).await;
     let mut compared = response.map_err(|_elapsed| RoundError::TimedOut)??;
     if let RootComparison::Groups { differing, unknown } = &mut compared {

@@ -146,6 +146,8 @@ impl Replica {
     /// [observed](Self::observe_page) their timestamps.
     pub(super) fn merge_page(&self, states: &[IncomingState]) -> Result<Vec<MergedKey>, WriteError> {
         let merged = self.store.merge_page(states)?;
+        // The sender reports a restore as done, or deletes its hints. The caller's barrier waits for this sync.
+        drop(self.store.sync());
         for (incoming, merged) in states.iter().zip(&merged) {
             self.trace_merge(&incoming.key, merged.change, &merged.state, MergeSource::Hint);
         }

@@ -424,7 +424,16 @@ impl StateExchange {
         let mut inner = store.lock();
         drop(inner.merge_clock(self.group, &proven_dots, self.cutoff));
         inner.absorb_scattered_dots(self.group, if has_everything { Gaps::Lasting } else { Gaps::Closing });
-        Ok(store.barrier())
+        drop(inner);
+        Ok(store.comparison_barrier(self.cutoff))
+    }
+}
+
+impl Store {
+    /// Returns the commit that a comparison of replicas at `cutoff` must await. Only a comparison without a cutoff needs a
+    /// [sync](Self::sync): an operator's repair reports it as done, and an old replica deletes its copy because of it.
+    pub fn comparison_barrier(&self, cutoff: Cutoff) -> Commit {
+        if cutoff == Cutoff::NONE { self.sync() } else { self.barrier() }
     }
 }
 
