@@ -232,6 +232,15 @@ impl SimCluster {
         self.testbed.disk_fault(name, fault)
     }
 
+    /// Drops everything that a crashed node has not synced, whereas [`DiskFault::PowerLoss`] may keep some of it. Does nothing
+    /// unless the disks can fail.
+    ///
+    /// # Errors
+    /// Fails if the node's files cannot be changed.
+    pub fn lose_all_unsynced(&mut self, name: &str) -> Result<(), ClusterError> {
+        self.testbed.lose_all_unsynced(name)
+    }
+
     /// Deletes everything that a stopped node has stored.
     ///
     /// # Errors

@@ -146,6 +146,12 @@ impl Disks {
         }
     }
 
+    /// Drops everything that a node's disk has not synced.
+    pub(crate) fn lose_all_unsynced(&mut self, node: &str) -> io::Result<()> {
+        let DiskKind::Faulty(disks) = &mut self.kind else { return Ok(()) };
+        disks.disk(node).lose_all_unsynced()
+    }
+
     /// Removes everything that a stopped node has stored.
     pub(crate) fn wipe(&mut self, node: &str) -> io::Result<()> {
         match &mut self.kind {

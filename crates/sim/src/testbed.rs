@@ -437,6 +437,12 @@ impl Testbed {
         disks.apply(node, fault).map_err(|source| ClusterError::Disk { member: node.to_owned(), source })
     }
 
+    /// Drops everything that a node's disk has not synced, if the disks can fail.
+    pub(crate) fn lose_all_unsynced(&mut self, node: &str) -> Result<(), ClusterError> {
+        let TestbedKind::Simulated { disks, .. } = &mut self.kind else { return Ok(()) };
+        disks.lose_all_unsynced(node).map_err(|source| ClusterError::Disk { member: node.to_owned(), source })
+    }
+
     /// Stops the disk work of a simulated node that is crashing.
     pub(crate) fn kill_engine(&mut self, node: &str) {
         if let TestbedKind::Simulated { disks, .. } = &mut self.kind {

@@ -15,6 +15,7 @@ mod killed_replica;
 mod late_clients;
 mod live_restore;
 mod outages;
+mod power_cuts;
 mod routing;
 mod sizes;
 mod startup_time;
