@@ -14,6 +14,7 @@ use chinwag_client::Client;
 use chinwag_client::wire::MemberChange;
 use chinwag_fuzz_net::{ClockOffset, DiskFault, FaultTable, NodeSupervisor, RingAction, Slowdown};
 use chinwag_node::membership::Name;
+use chinwag_node::storage::Durability;
 use chinwag_node::{Config, CrashReport, Node, NodeActivity, QueueLoad, RepairConfig, RepairLogEntry};
 use chinwag_sim::{ClusterError, SimCluster, Testbed};
 use futures_util::FutureExt as _;
@@ -159,6 +160,17 @@ impl Cluster {
         }
         self.replicas.record_crash(node);
         self.nodes.stop(node).await
+    }
+
+    /// Sets the durability of the nodes that start from now on.
+    pub(super) const fn set_durability(&mut self, durability: Durability) {
+        self.nodes.set_durability(durability);
+    }
+
+    /// Lets `node` start without the static member list from now on. Like a production node, it then learns of the cluster only
+    /// from its directory or its peers.
+    pub(super) fn drop_member_list(&mut self, node: &str) {
+        self.joining.insert(node.to_owned());
     }
 
     /// Returns a client for each node, by node name.

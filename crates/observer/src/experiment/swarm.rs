@@ -8,13 +8,14 @@
 //! *case*: it uses one feature on a key of its own, waits until the faults have ended, and checks the result
 //! against the responses that it received. `case` gives the cases their clients. Afterwards, `absent_keys`,
 //! `purges`, `corrections`, `links`, `pauses` and `moves` check the invariants that need an empty cluster, exact
-//! timing, or a single fault. Finally, `overload` checks the latency of requests beside an overloaded node, link or
-//! connection.
+//! timing, or a single fault. Two more checks get a new cluster each: `overload` checks the latency of requests beside an
+//! overloaded node, link or connection, and `disasters` cuts the power of many nodes, and wipes their directories.
 
 mod absent_keys;
 mod case;
 mod corrections;
 mod coverage;
+mod disasters;
 mod faults;
 mod features;
 mod links;
@@ -34,14 +35,16 @@ use std::time::Duration;
 use case::{Case, SwarmState};
 use chinwag_client::Client;
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_fuzz_net::{FaultTable, NodeSupervisor as _};
+use chinwag_fuzz_net::{DiskSettings, FaultTable, NodeSupervisor as _};
+use chinwag_node::storage::Durability;
 use chinwag_protocol::PROTOCOL_LEVEL;
 use chinwag_sim::{ClusterError, Disks, Testbed, virtual_time_runtime};
 pub use coverage::SwarmCoverage;
+use disasters::{Disaster, DisasterCheck};
 use faults::FaultInjector;
 use futures_util::future::try_join_all;
 use overload::ExcessLoad;
-use plan::SwarmPlan;
+use plan::{DURABILITIES, SwarmPlan, pick};
 pub use plan::{SwarmFault, SwarmFeature};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -60,7 +63,7 @@ const RESUMPTION_TIME: Duration = Duration::from_secs(3);
 const EARLIER_KEYS: usize = 32;
 
 /// The result of one seed of the swarm test.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SwarmRun {
     /// The number of client operations.
     pub operations: usize,
@@ -105,12 +108,58 @@ impl SwarmRun {
         let mut run = Self::simulate_cases(seed)?;
         let loads = ExcessLoad::draw(&mut separate_rng(seed, "loads"));
         if run.violation.is_none() && !loads.is_empty() {
-            let overload = Self::simulate_overload(seed, &loads)?;
-            run.operations += overload.operations;
-            run.virtual_time += overload.virtual_time;
-            run.violation = overload.violation;
+            run.append(Self::simulate_overload(seed, &loads)?);
+        }
+        if run.violation.is_none() {
+            run.append(Self::simulate_disasters(seed)?);
         }
         Ok(run)
+    }
+
+    /// Like [`simulate`](Self::simulate), for only the part of a seed in which many nodes lose power or their directories.
+    ///
+    /// # Errors
+    /// See [`simulate`](Self::simulate).
+    pub fn simulate_disasters(seed: u64) -> Result<Self, ClusterError> {
+        let mut rng = separate_rng(seed, "disasters");
+        let (disasters, durability) = (Disaster::draw(&mut rng), pick(&mut rng, &DURABILITIES));
+        if disasters.is_empty() {
+            return Ok(Self::default());
+        }
+        Self::simulate_given_disasters(seed, &disasters, durability, rng)
+    }
+
+    fn simulate_given_disasters(
+        seed: u64,
+        disasters: &[Disaster],
+        durability: Durability,
+        rng: StdRng,
+    ) -> Result<Self, ClusterError> {
+        virtual_time_runtime().block_on(async {
+            let plan = SwarmPlan { durability, ..SwarmPlan::draw(&mut StdRng::seed_from_u64(seed)) };
+            let disks =
+                Disks::new(Some(DiskSettings::default()), seed).map_err(ClusterError::TempDirectory)?;
+            let testbed = Testbed::simulated_with(FaultTable::new(seed), disks);
+            let mut cluster = Box::pin(start_cluster(&plan, testbed, seed)).await?;
+            let state = SwarmState::new(plan, cluster.clients().clone());
+            let check = Box::pin(async {
+                wait_for(&mut cluster, unfinished_recovery).await?;
+                create_buckets(&mut cluster, &state.plan).await?;
+                let mut check = DisasterCheck::new(&mut cluster, &state, rng);
+                for &disaster in disasters {
+                    check.check(disaster).await.map_err(SwarmViolation::of_cluster)?;
+                }
+                cluster.failures().first().map_or(Ok(()), |failure| Err(SwarmViolation::of_cluster(failure)))
+            });
+            let violation = check.await.err();
+            Ok(state.finish(violation))
+        })
+    }
+
+    fn append(&mut self, later: Self) {
+        self.operations += later.operations;
+        self.virtual_time += later.virtual_time;
+        self.violation = later.violation;
     }
 
     fn simulate_cases(seed: u64) -> Result<Self, ClusterError> {
@@ -119,6 +168,7 @@ impl SwarmRun {
             let mut plan = SwarmPlan::draw(&mut rng);
             // With few keys, dots are scattered as in a large copy only if a replica clock takes few runs.
             plan.cluster.clock_runs_max = separate_rng(seed, "clocks").random_bool(0.5).then_some(1);
+            plan.draw_power_faults(&mut separate_rng(seed, "power"));
             let resizer = Resizer::draw(&mut plan, seed);
             let disks = Disks::new(plan.disk_settings(), seed).map_err(ClusterError::TempDirectory)?;
             let testbed = Testbed::simulated_with(FaultTable::new(seed), disks);
@@ -157,7 +207,8 @@ fn separate_rng(seed: u64, purpose: &str) -> StdRng {
 }
 
 /// Starts a cluster at the plan's initial version. Nodes of an older release are then restarted with the newest one.
-async fn start_cluster(plan: &SwarmPlan, testbed: Testbed, seed: u64) -> Result<Cluster, ClusterError> {
+async fn start_cluster(plan: &SwarmPlan, mut testbed: Testbed, seed: u64) -> Result<Cluster, ClusterError> {
+    testbed.set_durability(plan.durability);
     let level = Arc::new(AtomicU16::new(plan.initial_version.protocol_level()));
     let announced = level.clone();
     let testbed = testbed.with_environment_hook(move |_, mut environment| {
@@ -256,9 +307,7 @@ async fn run(
 
 /// Creates a bucket of each kind that the plan needs, named after its kind, and the bucket of the devices.
 async fn create_buckets(cluster: &mut Cluster, plan: &SwarmPlan) -> Result<(), SwarmViolation> {
-    // A register bucket changes how nodes recover and hand off partitions, so some seeds must have none.
-    let needs_registers = |it| matches!(it, &SwarmFeature::Registers | &SwarmFeature::ExpiringRegisters);
-    let register = plan.features.iter().any(needs_registers).then_some(BucketKind::Register);
+    let register = plan.has_registers().then_some(BucketKind::Register);
     let settings_of = |kind: BucketKind| {
         let policy = plan.cluster.read_policy.for_kind(kind);
         BucketSettings {
@@ -358,6 +407,20 @@ mod tests {
     fn each_excess_load_leaves_other_requests_fast() {
         for &load in <ExcessLoad as strum::VariantArray>::VARIANTS {
             assert_eq!(SwarmRun::simulate_overload(1, &[load]).unwrap().violation, None, "{load}");
+        }
+    }
+
+    fn disaster_violation(disaster: Disaster, durability: Durability) -> Option<String> {
+        let rng = StdRng::seed_from_u64(1);
+        SwarmRun::simulate_given_disasters(1, &[disaster], durability, rng).unwrap().violation
+    }
+
+    #[test]
+    fn each_disaster_violates_no_invariant() {
+        for (&disaster, &durability) in
+            <Disaster as strum::VariantArray>::VARIANTS.iter().zip(DURABILITIES.iter().cycle().skip(1))
+        {
+            assert_eq!(disaster_violation(disaster, durability), None, "{disaster}");
         }
     }
 }

@@ -8,11 +8,19 @@ fn violation(seed: u64) -> Option<String> {
     SwarmRun::simulate(seed).unwrap().violation
 }
 
+fn disaster_violation(seed: u64) -> Option<String> {
+    SwarmRun::simulate_disasters(seed).unwrap().violation
+}
+
 /// Searches for a seed that fails without `rule`, and asserts that the same seed passes with the rule.
 ///
 /// The search begins at `known_seed`, which failed when the test was last updated, because each seed takes seconds.
 /// If a change to the simulation makes the search continue, record the seed that `--nocapture` shows.
 fn assert_found_without(rule: SafetyRule, known_seed: u64) {
+    assert_found_by(violation, rule, known_seed);
+}
+
+fn assert_found_by(violation: fn(u64) -> Option<String>, rule: SafetyRule, known_seed: u64) {
     let fails = |&seed: &u64| rule.with_disabled(|| violation(seed)).is_some();
     let seed = (known_seed..known_seed + 1000).find(fails).expect("no seed fails");
     println!("seed {seed} fails without {rule:?}");
@@ -139,4 +147,14 @@ fn a_value_that_returns_after_a_correction_of_the_clocks_is_found() {
 #[test]
 fn a_write_that_only_a_departing_replica_has_is_found() {
     assert_found_without(SafetyRule::WriteToNewReplica, 6);
+}
+
+#[test]
+fn an_old_read_after_a_power_cut_is_found() {
+    assert_found_by(disaster_violation, SafetyRule::DoubtUnsyncedWrites, 1);
+}
+
+#[test]
+fn an_absent_key_on_the_word_of_wiped_replicas_is_found() {
+    assert_found_by(disaster_violation, SafetyRule::KnowLostDirectory, 1);
 }

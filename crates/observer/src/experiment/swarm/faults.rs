@@ -57,7 +57,11 @@ impl FaultEpisode {
     }
 
     fn excludes(&self, other: &Self) -> bool {
-        self.scope() == other.scope() || [self.fault, other.fault].contains(&SwarmFault::Rollback)
+        let faults = [self.fault, other.fault];
+        let are_processes = [self, other].iter().all(|it| matches!(it.scope(), FaultScope::Process(_)));
+        self.scope() == other.scope()
+            || faults.contains(&SwarmFault::Rollback)
+            || faults.contains(&SwarmFault::PowerCut) && are_processes
     }
 }
 
@@ -119,7 +123,7 @@ impl<'a> FaultInjector<'a> {
         let plan = &self.state.plan;
         let fault = *self.remaining.choose(&mut self.rng)?;
         let needs_victim =
-            fault.loses_a_replica() || fault.changes_the_ring() || fault == SwarmFault::ClockSkew;
+            plan.loses_a_replica(fault) || fault.changes_the_ring() || fault == SwarmFault::ClockSkew;
         let node = if needs_victim { plan.victim.clone() } else { pick(&mut self.rng, &plan.nodes) };
         let duration = match fault {
             SwarmFault::LongOutage => LONG_OUTAGE,
@@ -181,6 +185,11 @@ impl<'a> FaultInjector<'a> {
                 self.cluster.lose_disk(node).await?;
             }
             SwarmFault::PowerLoss => self.kill_with(node, DiskFault::PowerLoss).await?,
+            SwarmFault::PowerCut => {
+                for node in &self.state.plan.nodes {
+                    self.kill_with(node, DiskFault::PowerLoss).await?;
+                }
+            }
             SwarmFault::Corruption => {
                 let damage = pick(
                     &mut self.rng,
@@ -231,6 +240,11 @@ impl<'a> FaultInjector<'a> {
             | SwarmFault::DiskLoss
             | SwarmFault::PowerLoss
             | SwarmFault::Corruption => self.cluster.restart(node).await?,
+            SwarmFault::PowerCut => {
+                for node in &self.state.plan.nodes {
+                    self.cluster.restart(node).await?;
+                }
+            }
             SwarmFault::NetworkPartition | SwarmFault::OneWayLinks | SwarmFault::BrokenLink => {
                 self.cluster.network().heal()
             }

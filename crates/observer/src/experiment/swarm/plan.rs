@@ -5,6 +5,7 @@ use std::time::Duration;
 use chinwag_fuzz_net::DiskSettings;
 use chinwag_history::history::Region;
 use chinwag_node::membership::Partitions;
+use chinwag_node::storage::Durability;
 use chinwag_node::topology::ClusterVersion;
 use chinwag_node::{ReadFanout, ReadPolicy, ReadRepair};
 use rand::RngExt as _;
@@ -18,6 +19,10 @@ use crate::experiment::cluster::{ClusterPlan, ClusterShape};
 pub(super) const START_PERIOD: Duration = Duration::from_secs(80);
 /// The duration of a long outage. The longest timer of a node is the 10 minutes between two scrubs.
 pub(super) const LONG_OUTAGE: Duration = Duration::from_mins(11);
+
+/// One setting of each kind.
+pub(super) const DURABILITIES: [Durability; 3] =
+    [Durability::Fsync, Durability::Buffered, Durability::Interval(Duration::from_secs(1))];
 
 /// A feature that the swarm test uses.
 #[derive(
@@ -135,10 +140,12 @@ pub enum SwarmFault {
     SlowDisk,
     /// The replication factor changes, and several nodes leave or join at once.
     Resize,
+    /// All nodes lose the data that they have not synced.
+    PowerCut,
 }
 
 impl SwarmFault {
-    /// True if the fault can destroy a node's copy of an acknowledged write.
+    /// True if the fault can destroy a node's copy of an acknowledged write that was synced.
     pub(super) const fn loses_a_replica(self) -> bool {
         matches!(self, Self::DiskLoss | Self::Corruption | Self::Rollback | Self::Removal)
     }
@@ -183,6 +190,7 @@ pub(super) struct SwarmPlan {
     /// True if other keys are written before the cases begin. Otherwise the cluster is empty.
     pub(super) starts_used: bool,
     pub(super) faults: Vec<SwarmFault>,
+    pub(super) durability: Durability,
     /// The cluster version at the start. Only the cases of [`SwarmFeature::Administration`] raise the version.
     pub(super) initial_version: ClusterVersion,
     pub(super) nodes: Vec<String>,
@@ -208,9 +216,12 @@ impl SwarmPlan {
         let faults: Vec<_> = SwarmFault::VARIANTS
             .iter()
             .copied()
-            // `SlowNodeInjector` and `Resizer` draw their faults from separate generators.
+            // `SlowNodeInjector`, `Resizer` and `draw_power_faults` draw their faults from separate generators.
             .filter(|&fault| {
-                !matches!(fault, SwarmFault::SlowNode | SwarmFault::SlowDisk | SwarmFault::Resize)
+                !matches!(
+                    fault,
+                    SwarmFault::SlowNode | SwarmFault::SlowDisk | SwarmFault::Resize | SwarmFault::PowerCut
+                )
             })
             .filter(|fault| rng.random_bool(fault.probability()))
             .collect();
@@ -249,6 +260,7 @@ impl SwarmPlan {
             features,
             starts_used: rng.random(),
             faults,
+            durability: Durability::default(),
             initial_version,
             max_staleness,
             delete_retention,
@@ -256,6 +268,24 @@ impl SwarmPlan {
             optional_nodes: Vec::new(),
             nodes,
         }
+    }
+
+    /// Chooses the durability of a plan with power losses. With `fsync`, all nodes can also lose power at once.
+    pub(super) fn draw_power_faults(&mut self, rng: &mut StdRng) {
+        if self.has(SwarmFault::PowerLoss) {
+            self.durability = pick(rng, &DURABILITIES);
+            self.faults.extend((self.durability == Durability::Fsync).then_some(SwarmFault::PowerCut));
+        }
+    }
+
+    /// A register bucket changes how nodes recover and hand off partitions, so some seeds must have none.
+    pub(super) fn has_registers(&self) -> bool {
+        self.features.iter().any(|it| matches!(it, SwarmFeature::Registers | SwarmFeature::ExpiringRegisters))
+    }
+
+    /// True if `fault` can destroy a node's copy of an acknowledged write, given the nodes' durability.
+    pub(super) fn loses_a_replica(&self, fault: SwarmFault) -> bool {
+        fault.loses_a_replica() || fault == SwarmFault::PowerLoss && self.durability != Durability::Fsync
     }
 
     pub(super) fn has(&self, fault: SwarmFault) -> bool {
@@ -268,7 +298,7 @@ impl SwarmPlan {
     }
 
     pub(super) fn can_lose_a_replica(&self) -> bool {
-        self.faults.iter().any(|fault| fault.loses_a_replica())
+        self.faults.iter().any(|&fault| self.loses_a_replica(fault))
     }
 
     pub(super) fn can_lose_unsynced_writes(&self) -> bool {
@@ -295,9 +325,10 @@ impl SwarmPlan {
         let read_repair = read_policy.repair.unwrap_or_default();
         format!(
             "{} nodes, {} zones, read fan-out: {read_fanout}, read repair: {read_repair}, \
-             hinted handoff: {hinted_handoff}, initial version: {}, used before: {}",
+             hinted handoff: {hinted_handoff}, durability: {:?}, initial version: {}, used before: {}",
             self.nodes.len(),
             regions.len(),
+            self.durability,
             self.initial_version,
             self.starts_used
         )
