@@ -16,6 +16,7 @@ mod late_clients;
 mod live_restore;
 mod lost_directories;
 mod outages;
+mod power_cuts;
 mod routing;
 mod sizes;
 mod startup_time;
