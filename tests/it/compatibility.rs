@@ -88,9 +88,8 @@ async fn node_starts_on_the_data_directory_of_each_release_from_version_0_4() {
         cluster.wait_until_stable().await;
         assert_has_the_written_data(&cluster, &release).await;
         let status = cluster.run("a", &["cluster", "status"]).await.stdout;
-        let can_upgrade = String::from_utf8_lossy(&status).contains("run `chinwag cluster upgrade`");
-        assert_eq!(can_upgrade, !release.ends_with("0.5.0"));
-        assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.5"));
+        assert!(String::from_utf8_lossy(&status).contains("run `chinwag cluster upgrade`"));
+        assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.6"));
     }
 }
 

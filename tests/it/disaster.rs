@@ -157,13 +157,13 @@ async fn a_node_without_a_zone_waits_and_status_names_differing_settings() {
     cluster
         .add(
             "b",
-            &["--seed-node", &seed, "--zone", "west", "--durability", "fsync", "--value-bytes-max", "9"],
+            &["--seed-node", &seed, "--zone", "west", "--durability", "buffered", "--value-bytes-max", "9"],
         )
         .await;
     cluster.add("c", &["--seed-node", &seed]).await;
     cluster.wait_until_all_alive().await;
     cluster.wait_until_stable().await;
-    let differences = ["(buffered on a, c; fsync on b)", "--value-bytes-max differs"];
+    let differences = ["(buffered on b; fsync on a, c)", "--value-bytes-max differs"];
     wait_for_warnings(
         &cluster,
         "a",

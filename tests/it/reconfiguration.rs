@@ -147,7 +147,7 @@ async fn bootstrap_node_rejoins_after_losing_its_disk() {
 }
 
 #[tokio::test]
-async fn nodes_with_identical_seeds_bootstrap_one_cluster() {
+async fn concurrent_init_commands_create_one_cluster() {
     let mut cluster = TestCluster::empty().await;
     let sockets = [(); 3].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
     let seeds = sockets.each_ref().map(|socket| format!("localhost:{}", socket.local_addr().unwrap().port()));
@@ -162,6 +162,9 @@ async fn nodes_with_identical_seeds_bootstrap_one_cluster() {
                 .assert_failed(2, &["has not joined a cluster"]);
         }
     }
+    let init = async |node| cluster.run(node, &["cluster", "init", "--json"]).await.json()["created"] == true;
+    let (at_b, at_c) = tokio::join!(init("b"), init("c"));
+    assert_ne!(at_b, at_c);
     cluster.wait_until_stable().await;
     assert_eq!(status_column(&cluster, "a", "partitions").await, [256; 3]);
 }

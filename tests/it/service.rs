@@ -43,6 +43,8 @@ async fn node_notifies_systemd_and_reloads_files_on_sighup() {
     };
     assert_eq!(next_notification().await, b"READY=1\n");
     let (address, _) = startup_line.split_once(' ').unwrap();
+    let init = ["cluster", "init", "--connect", address];
+    CommandOutput::run(chinwag().args(init).current_dir(cluster.path("")), b"").await.text();
     let create = ["auth", "credential", "create", "app", "--role=monitor", "--connect", address];
     let token = CommandOutput::run(chinwag().args(create).current_dir(cluster.path("")), b"").await;
     let url = startup_line.split_once("serves ").unwrap().1.replace(", data in a (new)", "/metrics");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings, ClusterHealth, ClusterStatus, RingChange};
-use chinwag_client::{Client, Consistency, RequestError};
+use chinwag_client::{Client, Consistency, Guarantees, RequestError};
 use chinwag_node::Config;
 use chinwag_node::membership::{Name, Partitions, ReplicationFactor};
 use chinwag_node::storage::MemoryEngine;
@@ -170,7 +170,7 @@ async fn reads_fail_and_members_are_unready_while_the_only_complete_replica_is_d
         assert!(!failed.is_empty() && found.into_iter().all(Result::unwrap));
         failed.into_iter().for_each(|result| assert_names_the_loss(&result.unwrap_err()));
     }
-    assert_eq!(cluster.client('d').admin().accept_lost_partitions(false).await.unwrap(), []);
+    assert!(cluster.client('d').admin().accept_lost_partitions(false).await.unwrap().is_empty());
 
     cluster.start("c").await;
     cluster.wait_until_ready('a').await;
@@ -189,12 +189,12 @@ async fn lost_partitions_reject_requests_until_the_old_directories_return() {
     for error in [
         client.get("0").consistency(Consistency::One).await.unwrap_err(),
         client.get("0").await.unwrap_err(),
-        client.get("0").strict().await.unwrap_err(),
-        client.get("0").local().await.unwrap_err(),
+        client.get("0").strict(true).await.unwrap_err(),
+        client.get("0").local(true).await.unwrap_err(),
         client.get("0").max_staleness(Duration::from_secs(5)).await.unwrap_err(),
-        client.session().get("0").await.unwrap_err(),
+        client.session(Guarantees::ALL).get("0").await.unwrap_err(),
         client.list("").await.unwrap_err(),
-        //PUT
+        client.put("0", "new").await.unwrap_err(),
     ] {
         assert_names_the_loss(&error);
     }
