@@ -299,7 +299,6 @@ fn read_or_write_marker(file: &mut File, directory: &Path) -> io::Result<String>
 #[cfg(test)]
 mod tests {
     use std::assert_matches;
-
     use std::fs::Permissions;
     use std::os::unix::fs::PermissionsExt;
 

@@ -137,7 +137,7 @@ mod tests {
         let engine = read(path).open().unwrap();
         assert!(engine.take_losses().is_empty());
         for family in ColumnFamily::ALL {
-            let records = engine.scan(family, b"", None, 10).unwrap().records;
+            let records = engine.scan(family, b"", None, 10).unwrap();
             assert_eq!(records.len(), if family == ColumnFamily::Meta { 2 } else { 0 }, "{family:?}");
         }
     }

@@ -158,12 +158,12 @@ fn crash_at_any_point_of_a_rewrite_loses_and_revives_nothing() {
         sstables.drop_garbage(0).unwrap();
         assert_eq!(sstables.approximate_len(), 4);
         drop(sstables);
-        for (path, bytes) in before.into_iter().chain([(path(garbage::REWRITING), vec![0; 9])]) {
+        for (path, bytes) in before.into_iter().chain([(path(REWRITING), vec![0; 9])]) {
             fs::write(path, bytes).unwrap();
         }
         let sstables = SsTables::open(directory.path(), 0).unwrap();
         assert!(read_all(&sstables) == [(record(1, 1), record(1, LARGE))]);
-        assert!(sstables.salvage_is_needless() && !path(garbage::REWRITING).exists());
+        assert!(sstables.salvage_is_needless() && !path(REWRITING).exists());
     }
 }
 
