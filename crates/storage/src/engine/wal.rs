@@ -15,9 +15,9 @@
 //! have all its batches.
 //!
 //! A sync that changes a file's length, or writes a block for the first time, also commits the file system's
-//! journal, which costs a second flush of the device. Such a sync therefore adds *padding* after the last frame,
-//! and the following batches overwrite that padding. The padding is not zeros, because zeros are what a power loss
-//! or a failing disk leaves of a batch. A segment is never reused, so its padding holds no old value.
+//! journal, which costs a second flush of the device. Such a sync of a segment or of the sync log therefore adds
+//! *padding* after the last frame, and the following frames overwrite that padding. The padding is not zeros, because
+//! a power loss or a failing disk can turn a batch into zeros. A file is never reused, so its padding holds no old value.
 
 mod recovery;
 mod sync_log;
@@ -49,7 +49,7 @@ const COPIED_BYTES_MAX: usize = 64 << 10;
 /// Each file has between one and two times this many bytes allocated beyond its end. Metadata can therefore
 /// still be written after another program has filled the disk.
 const HEADROOM_BYTES: u64 = 1 << 20;
-/// The byte with which a segment is padded. Version 0.5.0 takes padding for a torn batch, unless the engine was closed.
+/// The byte with which the files are padded. Version 0.5.0 takes padding for a torn batch, unless the engine was closed.
 pub(super) const PADDING: u8 = 0xA5;
 /// The length of new padding. A sync of more bytes adds none, because another such sync would not fit into it.
 const PADDING_BYTES: u64 = 256 << 10;
@@ -166,7 +166,7 @@ impl AppendFile {
         if self.bytes > self.padded_bytes && unsynced_bytes <= PADDING_BYTES && !padding.is_empty() {
             self.padded_bytes = padding.end;
             match device.pad(&self.file, &self.path, padding) {
-                // The file system could not allocate in advance. The batches do not need the padding.
+                // The file system could not allocate in advance. The frames do not need the padding.
                 Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {}
                 padded => padded?,
             }
@@ -276,7 +276,7 @@ impl Wal {
         let (header, body) = frame.split_at_mut(HEADER_BYTES);
         write_header(header, body.len(), xxh3_64(body));
         sync_log.append(&*self.device, &frame)?;
-        if entry.needs_sync() { self.device.sync(&sync_log.file, &sync_log.path) } else { Ok(()) }
+        if entry.needs_sync() { sync_log.pad_and_sync(&*self.device) } else { Ok(()) }
     }
 
     /// The length of the current segment in bytes, without its padding.
@@ -449,7 +449,7 @@ fn next_frame(bytes: &[u8], from: usize, is_plausible: impl Fn(usize, u64) -> bo
     })
 }
 
-/// The length of a segment without its padding. The result is too low if the last frame ends with the same byte.
+/// The length of a file without its padding. The result is too low if the last frame ends with the same byte.
 pub(super) fn unpadded_len(file: &[u8]) -> usize {
     file.iter().rposition(|&byte| byte != PADDING).map_or(0, |last| last + 1)
 }

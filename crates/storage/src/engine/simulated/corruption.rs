@@ -145,7 +145,8 @@ impl SimulatedDisk {
         for _ in 0..ATTEMPTS {
             let Some(path) = files.choose(rng) else { break };
             let mut bytes = fs::read(path)?;
-            let length = if kind == FileKind::Wal { unpadded_len(&bytes) } else { bytes.len() };
+            let is_padded = matches!(kind, FileKind::Wal | FileKind::SyncLog);
+            let length = if is_padded { unpadded_len(&bytes) } else { bytes.len() };
             let Some(span) = damage.draw_span(length, rng) else { continue };
             let records = match kind {
                 // A WAL that ends between two batches after the last sync on record is an undetectable

@@ -22,7 +22,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{frame_at, next_frame};
+use super::{frame_at, next_frame, unpadded_len};
 use crate::engine::{BatchEntry, ColumnFamily, Metadata, RecoverySource};
 
 /// One entry of the sync log. It is stored in a WAL frame, whose number is that of the last batch written so
@@ -118,7 +118,10 @@ impl SyncHistory {
         let mut position = 0;
         let mut has_hole = false;
         let mut is_intact = true;
-        while let Some(frame) = next_frame(bytes, position, |_, _| true) {
+        let end = unpadded_len(bytes);
+        while position < end
+            && let Some(frame) = next_frame(bytes, position, |_, _| true)
+        {
             has_hole |= frame_at(bytes, position).is_none();
             position = frame.end;
             match postcard::from_bytes::<SyncLogEntry>(frame.payload) {

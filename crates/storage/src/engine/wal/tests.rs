@@ -259,6 +259,16 @@ fn few_syncs_change_the_length_of_a_segment() {
 }
 
 #[test]
+fn metadata_changes_do_not_change_the_length_of_the_sync_log() {
+    let mut wal = TestWal::new();
+    let length = |wal: &TestWal| wal.wal.segment.sync_log.file.metadata().unwrap().len();
+    let before = length(&wal);
+    wal.write(ColumnFamily::Meta, "note/members", "them").sync().wal.close().unwrap();
+    assert_eq!(length(&wal), before);
+    assert!(wal.recover().losses.is_empty());
+}
+
+#[test]
 fn a_large_sync_adds_no_padding() {
     let mut wal = TestWal::new();
     let mut batch = WriteBatch::default();
