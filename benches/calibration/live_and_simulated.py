@@ -3,7 +3,7 @@
 
 For each link latency, the script runs three nodes with two hot keys on real sockets. It then simulates the same
 requests with the link delay and the client delay that the live run measured. A second simulation also uses the
-measured time of a write to the log. The script fails if the rate of either simulation differs from the live rate by
+measured time of a write to the log. The script fails if the rate of that simulation differs from the live rate by
 more than a quarter. Use a release build on an idle machine. The runs take about two minutes.
 """
 
@@ -18,8 +18,6 @@ from statistics import mean
 # Each case is a link latency in milliseconds and a request rate. The rates keep the stale reads far from 100 %.
 CASES = [(0.5, 600), (2, 600), (20, 200), (100, 50)]
 FLAGS = "--nodes 3 --consistency one --workload a --records 2 --clients 6 --duration 20s --json".split()
-# The time of a real sync varies too much for a simulation with fixed delays.
-BUFFERED = "--set=simulation.durability=buffered"
 
 
 def run(chinwag, rate, times_ms, *flags):
@@ -47,18 +45,17 @@ def main():
     print("|--:" * 7 + "|", flush=True)
     ratios = []
     for latency_ms, rate in CASES:
-        live, operations = run(chinwag, rate, {"links.latency": latency_ms}, "--live", BUFFERED)
+        live, operations = run(chinwag, rate, {"links.latency": latency_ms}, "--live")
         times_ms = {
             "links.latency": live["delays"]["link_ms"],
             "simulation.client_latency": live["delays"]["client_ms"],
             "simulation.sync_time": log_write_ms(operations),
         }
-        links_ms = {name: ms for name, ms in times_ms.items() if name != "simulation.sync_time"}
-        in_memory, _ = run(chinwag, rate, links_ms, BUFFERED)
+        without_log, _ = run(chinwag, rate, times_ms | {"simulation.sync_time": 0})
         with_log, _ = run(chinwag, rate, times_ms)
-        ratios += [summary["stale"]["rate"] / live["stale"]["rate"] for summary in (in_memory, with_log)]
+        ratios.append(with_log["stale"]["rate"] / live["stale"]["rate"])
         cells = [f"{latency_ms} ms", *(f"{ms:.2f} ms" for ms in times_ms.values())]
-        cells += [f"{100 * summary['stale']['rate']:.1f} %" for summary in (live, in_memory, with_log)]
+        cells += [f"{100 * summary['stale']['rate']:.1f} %" for summary in (live, without_log, with_log)]
         print(f"| {' | '.join(cells)} |", flush=True)
     if any(abs(ratio - 1) > 0.25 for ratio in ratios):
         sys.exit("A simulated rate differs from the live rate by more than a quarter.")

@@ -15,6 +15,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DiskSettings {
+    /// When a write of a key is acknowledged. Default: `"fsync"`.
+    pub durability: DiskDurability,
     /// The size in bytes at which a memtable is flushed. The default of 32,768 is small, so that compaction
     /// occurs even in short runs.
     pub memtable_bytes: NonZeroUsize,
@@ -23,11 +25,11 @@ pub struct DiskSettings {
 impl Default for DiskSettings {
     fn default() -> Self {
         const MEMTABLE_BYTES: NonZeroUsize = NonZeroUsize::new(32 << 10).expect("the size is not zero");
-        Self { memtable_bytes: MEMTABLE_BYTES }
+        Self { durability: DiskDurability::Fsync, memtable_bytes: MEMTABLE_BYTES }
     }
 }
 
-/// When a node acknowledges a write of a key. Acceptor state of registers is always synced first.
+/// When a simulated node acknowledges a write of a key. Acceptor state of registers is always synced first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskDurability {

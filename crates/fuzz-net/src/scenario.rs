@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use toml::de::DeTable;
 
 use crate::clock::ClockOffset;
-use crate::disk::{DiskFault, DiskSettings};
+use crate::disk::{DiskDurability, DiskFault, DiskSettings};
 use crate::faults::LinkFaults;
 use crate::nemesis::{DrawContext, Nemesis};
 use crate::plan::FaultPlan;
@@ -70,6 +70,9 @@ pub struct Scenario {
     pub simulation: SimulationSettings,
     #[serde(skip_serializing_if = "Option::is_none")]
     disk: Option<DiskSettings>,
+    /// The durability of nodes without a table `[disk]`. No scenario file has this field.
+    #[serde(skip)]
+    default_durability: DiskDurability,
     #[serde(skip_serializing_if = "Option::is_none")]
     nemesis: Option<Nemesis>,
     #[serde(rename = "step", skip_serializing_if = "Vec::is_empty")]
@@ -322,7 +325,22 @@ impl Scenario {
     /// fault.
     #[must_use]
     pub fn disk(&self) -> Option<DiskSettings> {
-        self.disk.or_else(|| self.uses(StepKind::Disk).then(DiskSettings::default))
+        let default = DiskSettings { durability: self.default_durability, ..DiskSettings::default() };
+        self.disk.or_else(|| self.uses(StepKind::Disk).then_some(default))
+    }
+
+    /// Returns the durability of the nodes, which also applies if they keep their data in memory. Default: `fsync`.
+    #[must_use]
+    pub fn durability(&self) -> DiskDurability {
+        self.disk.map_or(self.default_durability, |disk| disk.durability)
+    }
+
+    /// Sets the durability of the nodes. Unlike a table `[disk]`, the call does not give the nodes simulated disks.
+    pub const fn set_durability(&mut self, durability: DiskDurability) {
+        self.default_durability = durability;
+        if let Some(disk) = &mut self.disk {
+            disk.durability = durability;
+        }
     }
 
     /// Returns true if the scenario has simulated disks or sets the speed of nodes, which only a simulation can do.

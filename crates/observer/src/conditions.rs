@@ -42,6 +42,8 @@ struct NodeSettings {
     hinted_handoff: bool,
     delete_retention: String,
     preset: Option<String>,
+    /// `None` for the default.
+    durability: Option<DiskDurability>,
     scenario: Hardware,
 }
 
@@ -102,7 +104,7 @@ impl NodeSettings {
     }
 
     fn syncs_writes(&self) -> bool {
-        self.scenario.simulation.durability == DiskDurability::Fsync || self.kind.has_registers()
+        self.durability != Some(DiskDurability::Buffered) || self.kind.has_registers()
     }
 
     fn simulated_times(&self, is_simulated: bool) -> Vec<String> {
@@ -282,7 +284,7 @@ mod tests {
                  memory",
             ),
             (
-                "replication.anti_entropy = '10s'\nsimulation.durability = 'buffered'\n[disk]",
+                "replication.anti_entropy = '10s'\ndisk.durability = 'buffered'",
                 "no sync before a write is acknowledged, memtables of 32768 bytes",
             ),
             (

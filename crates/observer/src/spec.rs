@@ -34,7 +34,7 @@ mod values;
 mod workload;
 mod ycsb;
 
-use chinwag_fuzz_net::{Scenario, StepKind};
+use chinwag_fuzz_net::{DiskDurability, Scenario, StepKind};
 use chinwag_history::history::ConsistencyLevel;
 use chinwag_node::membership::N_MAX;
 use chinwag_node::{BucketKind, ReadFanout, ReadPolicy, ReadRepair};
@@ -291,6 +291,8 @@ impl ExperimentSpec {
         let ReplicationSpec { model, timestamps, hint_window, hint_period, catch_up, .. } = &self.replication;
         let rare_settings = [
             model.as_ref().map(|model| ("like", json!(model.name))),
+            (self.scenario.durability() == DiskDurability::Buffered)
+                .then(|| ("durability", json!(DiskDurability::Buffered))),
             model.as_ref().map(|model| ("like_description", json!(model.description))),
             cluster.wall_clock_timestamps.then(|| ("timestamps", json!(timestamps))),
             hint_window.0.map(|_| ("hint_window", json!(hint_window.to_string()))),

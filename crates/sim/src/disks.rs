@@ -64,6 +64,7 @@ impl Disks {
 
     /// Creates simulated disks with `settings`, whose faults are determined by `seed`. Without settings, the
     /// nodes use [in-memory engines](Self::in_memory). A sync takes the default time of [`SimulationSettings`].
+    /// The [testbed](crate::Testbed::set_durability) determines the durability.
     ///
     /// # Errors
     /// Fails if the temporary directory for the disks cannot be created.

@@ -145,22 +145,28 @@ impl Testbed {
         {
             net.disable_mtu_discovery();
         }
-        Ok(testbed)
+        Ok(testbed.with_durability_of(scenario))
     }
 
-    /// Sets the nodes' durability, and the speed of a simulation's clients, processors and disks.
+    /// Sets the speed of a simulation's clients, processors and disks. A live testbed is left unchanged.
     #[must_use]
     pub fn with_speed(mut self, settings: SimulationSettings) -> Self {
-        self.durability = match settings.durability {
-            DiskDurability::Buffered => Durability::Buffered,
-            DiskDurability::Fsync => Durability::Fsync,
-        };
         if let TestbedKind::Simulated { net, disks, .. } = &mut self.kind {
             net.set_client_latency(settings.client_latency);
             disks.sync_time = settings.sync_time;
             self.service_time = settings.service_time;
         }
         self
+    }
+
+    /// Gives the nodes the durability of `scenario`.
+    #[must_use]
+    pub fn with_durability_of(self, scenario: &Scenario) -> Self {
+        let durability = match scenario.durability() {
+            DiskDurability::Buffered => Durability::Buffered,
+            DiskDurability::Fsync => Durability::Fsync,
+        };
+        Self { durability, ..self }
     }
 
     /// Sets the durability of the nodes that start from now on. The default is that of a real node.

@@ -56,6 +56,7 @@ pub(super) fn read(table: DeTable<'_>, text: &str) -> Result<Scenario, ScenarioE
         links: wire.links,
         simulation: wire.simulation,
         disk: wire.disk,
+        default_durability: DiskSettings::default().durability,
         nemesis,
         steps,
     })

@@ -6,7 +6,6 @@ use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::disk::DiskDurability;
 use crate::duration::{self, human};
 
 /// The upper limit of each delay after a fault.
@@ -31,8 +30,6 @@ pub struct SimulationSettings {
     #[serde(serialize_with = "duration::serialize", deserialize_with = "limited")]
     #[schemars(with = "String")]
     pub service_time: Duration,
-    /// When a write of a key is acknowledged. Default: `"fsync"`.
-    pub durability: DiskDurability,
     /// The duration of one sync of the write-ahead log, at most 500 ms. The writes that arrive during a sync
     /// share the next sync. Default: 1 ms.
     #[serde(serialize_with = "duration::serialize", deserialize_with = "limited")]
@@ -60,7 +57,6 @@ impl Default for SimulationSettings {
         Self {
             client_latency: Duration::from_micros(50),
             service_time: Duration::from_micros(4),
-            durability: DiskDurability::Fsync,
             sync_time: Duration::from_millis(1),
             startup_time: Duration::ZERO,
             reconnect_after_restart: Duration::ZERO,

@@ -308,7 +308,7 @@ fn has_steady_links(scenario: &Scenario) -> bool {
 
 /// True if a power loss can destroy acknowledged writes.
 pub(super) fn is_buffered(scenario: &Scenario) -> bool {
-    scenario.simulation.durability == DiskDurability::Buffered
+    scenario.durability() == DiskDurability::Buffered
 }
 
 fn describe(action: &ScenarioAction) -> String {

@@ -93,7 +93,7 @@ impl Experiment {
                 return Err(ExperimentError::NeedsSimulation);
             }
             let testbed = Testbed::live(FaultTable::new(self.seed), directory, clock)
-                .with_speed(self.scenario.simulation);
+                .with_durability_of(&self.scenario);
             Box::pin(self.run_on_testbed(testbed, options)).await
         })
     }

@@ -134,7 +134,6 @@ impl ExperimentFile {
             let unsupported = IN_PROCESS_ONLY.map(|path| (path, document.is_set(path))).into_iter().chain([
                 ("topology.preset", spec.topology.preset.is_some()),
                 ("watch", spec.scenario.watch),
-                ("simulation.durability", spec.scenario.simulation.durability == DiskDurability::Buffered),
                 (
                     "workload.workload",
                     spec.kind().has_registers() || spec.kind().is_typed() || spec.workload.has_scans(),
@@ -181,7 +180,8 @@ impl ExperimentFile {
         remove_replaced_rate(&mut document);
         let model = StoreModel::load(&mut document)?;
         let defaults = model.iter().flat_map(|model| &model.settings).chain(&self.defaults);
-        let mut spec = read_with_defaults(&mut document, defaults)?;
+        let durability = model.as_ref().and_then(|model| model.durability);
+        let mut spec = read_with_defaults(&mut document, defaults, durability)?;
         if let Some(settings) = ycsb_settings {
             spec.workload = settings.apply_to(&spec.workload);
         }
@@ -209,11 +209,21 @@ fn remove_replaced_rate(document: &mut Document<'_>) {
     }
 }
 
-/// Applies those `defaults` that have an effect and that `document` does not replace, and reads the settings.
+/// Applies those `defaults` that have an effect and that `document` does not replace, and reads the settings. `durability` is
+/// the default of `disk.durability`.
 fn read_with_defaults<'a>(
     document: &mut Document<'a>,
     defaults: impl Iterator<Item = &'a Override>,
+    durability: Option<DiskDurability>,
 ) -> Result<ExperimentSpec, SpecError> {
+    let durability = durability.filter(|_| !document.is_set("disk.durability"));
+    let read = |document: &Document<'_>| {
+        let mut spec = read(document)?;
+        if let Some(durability) = durability {
+            spec.scenario.set_durability(durability);
+        }
+        Ok::<_, SpecError>(spec)
+    };
     let mut applied = Vec::new();
     for default in defaults {
         if !document.is_set(&default.path) {

@@ -47,7 +47,7 @@ impl ExperimentSpec {
             || scenario.nemesis().is_some() && scenario.uses(StepKind::Crash);
         let has_heal = scenario.last_heal().is_some() || scenario.nemesis().is_some()
             && [StepKind::Partition, StepKind::Block, StepKind::Crash, StepKind::Pause, StepKind::Disk].into_iter().any(|it| scenario.uses(it));
-        let is_buffered = scenario.simulation.durability == DiskDurability::Buffered;
+        let is_buffered = scenario.durability() == DiskDurability::Buffered;
         let is_open_loop = workload.arrivals != Arrivals::Closed;
         let has_writes = workload.reads.map_or(workload.workload != OperationMix::C, |share| share < 1.0);
         let is_strict_model = replication.model.as_ref().is_some_and(|model| model.is_strict);
@@ -71,7 +71,7 @@ impl ExperimentSpec {
                 workload.pattern == Some(KeyPattern::Clustered), "the pattern `clustered` (--pattern)"),
             ("links.reorder_by", sets_reorder_delay(scenario.links()), scenario.links().reorder > 0.0, "`links.reorder`"),
             ("simulation.sync_time", scenario.simulation.sync_time != SimulationSettings::default().sync_time,
-                !is_buffered || scenario.disk().is_some() || !has_repairs, "the durability `fsync`, the table [disk], or registers"),
+                !is_buffered || scenario.disk().is_some() || !has_repairs, "a model with the durability `fsync`"),
         ];
         let others = [
             // The other kinds retain no deletes, so `off` describes them correctly.
@@ -98,7 +98,6 @@ impl ExperimentSpec {
             ("step", scenario.link_changes().any(sets_reorder_delay),
                 scenario.link_changes().all(|links| links.reorder > 0.0 || !sets_reorder_delay(links)),
                 "`reorder` in each step that sets `reorder_by`"),
-            ("simulation.durability", is_buffered, has_repairs, REPAIRS),
             ("simulation.startup_time", !scenario.simulation.startup_time.is_zero(), has_restart, RESTART),
             ("simulation.reconnect_after_restart", !scenario.simulation.reconnect_after_restart.is_zero(), has_restart, RESTART),
             ("simulation.reconnect_after_heal", !scenario.simulation.reconnect_after_heal.is_zero(),

@@ -1,7 +1,7 @@
 //! The setting `like`: a model of another store, which is a file of settings that make chinwag's nodes replicate as that store does.
 //! `docs/how-to/like.md` describes the format.
 
-use chinwag_fuzz_net::StepKind;
+use chinwag_fuzz_net::{DiskDurability, StepKind};
 use serde::Deserialize;
 use serde::de::IntoDeserializer as _;
 use serde::de::value::Error as ValueError;
@@ -32,6 +32,8 @@ pub struct StoreModel {
     /// The kinds of steps and the settings for which the model gives no results.
     not_modelled: Vec<String>,
     pub(super) is_strict: bool,
+    /// The default of `disk.durability`. As an ordinary setting, it would also select chinwag's own storage engine.
+    pub(super) durability: Option<DiskDurability>,
     pub(super) settings: Vec<Override>,
 }
 
@@ -45,6 +47,13 @@ struct ModelFile {
     workload: toml::Table,
     #[serde(default)]
     simulation: toml::Table,
+    disk: Option<ModelDisk>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ModelDisk {
+    durability: DiskDurability,
 }
 
 impl StoreModel {
@@ -67,7 +76,7 @@ impl StoreModel {
     }
 
     fn parse(name: String, text: &str) -> Result<Self, String> {
-        let ModelFile { description, not_modelled, replication, workload, simulation } =
+        let ModelFile { description, not_modelled, replication, workload, simulation, disk } =
             toml::from_str(text).map_err(|error| error.message().to_owned())?;
         let Some(is_strict) = replication.get("strict").and_then(toml::Value::as_bool) else {
             return Err("the table [replication] must state whether quorums are `strict`".to_owned());
@@ -82,7 +91,15 @@ impl StoreModel {
                 Override::new(format!("--like {name}, which sets `{key}`"), &format!("{table}.{key}"), value)
             }));
         }
-        Ok(Self { name, description: description.trim().to_owned(), not_modelled, is_strict, settings })
+        let durability = disk.map(|disk| disk.durability);
+        Ok(Self {
+            name,
+            description: description.trim().to_owned(),
+            not_modelled,
+            is_strict,
+            durability,
+            settings,
+        })
     }
 
     /// Rejects the steps and the settings of `spec` that the model does not cover. `unchanged` has only the model's own settings.

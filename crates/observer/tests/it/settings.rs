@@ -3,6 +3,7 @@
 use std::assert_matches;
 use std::collections::BTreeSet;
 
+use chinwag_observer::experiment::RunOptions;
 use chinwag_observer::spec::{ExperimentFile, ExperimentSpec, Override, SpecError, SpecProblem, json_schema};
 
 const CRASH: &str = "step = [{ at = '200ms', crash = 'node0' }, { at = '600ms', restart = 'node0' }]";
@@ -65,8 +66,7 @@ const CASES: &[(&str, &str, &[&str])] = &[
     ("trace = 'TRACE'", "trace_speed = 2", &[""]),
     ("", "simulation.client_latency = '1ms'", &[]),
     ("", "simulation.service_time = '1ms'", &[]),
-    ("", "simulation.durability = 'buffered'", &["kind = 'register'"]),
-    ("", "simulation.sync_time = '10ms'", &["simulation.durability = 'buffered'", "like = 'cassandra'"]),
+    ("", "simulation.sync_time = '10ms'", &["like = 'cassandra'"]),
     ("CRASH", "simulation.startup_time = '200ms'", &["", "step = [{ at = '0s', crash = 'node0' }]"]),
     ("CRASH", "simulation.reconnect_after_restart = '2s'", &[""]),
     ("PARTITION", "simulation.reconnect_after_heal = '2s'", &[""]),
@@ -86,8 +86,6 @@ fn resolve(settings: &str) -> Result<ExperimentSpec, SpecError> {
 /// Returns everything that a run has observed, without the settings.
 #[cfg(feature = "long")]
 fn observe(settings: &str) -> String {
-    use chinwag_observer::experiment::RunOptions;
-
     let results = resolve(settings).unwrap().experiment(1).unwrap().simulate(RunOptions::default()).unwrap();
     let history = &results.history;
     format!(
@@ -234,6 +232,19 @@ fn model_refuses_what_it_does_not_cover_and_drops_its_own_unused_settings() {
         ExperimentFile::parse("saved.toml", spec.to_toml()).unwrap().resolve(&[]).unwrap().replication,
         spec.replication
     );
+}
+
+#[test]
+fn write_waits_for_a_sync_unless_the_model_says_otherwise() {
+    for (model, waits) in
+        [("", true), ("like = 'couchdb'", true), ("like = 'garage'", false), ("like = 'cassandra'", false)]
+    {
+        let spec = resolve(&format!("{model}; links.latency = '10us'; workload = 'a'; r = 1")).unwrap();
+        assert_eq!(spec.scenario.disk(), None);
+        let results = spec.experiment(1).unwrap().simulate(RunOptions::default()).unwrap();
+        let p50_ms = results.summarize(String::new(), String::new()).latency.writes.p50_ms.unwrap();
+        assert_eq!(p50_ms >= 1.0, waits, "{model}: {p50_ms} ms");
+    }
 }
 
 #[test]

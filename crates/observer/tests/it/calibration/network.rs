@@ -134,9 +134,9 @@ fn synced_writes_take_the_sync_time() {
     let mut table = Table::default();
     for (durability, sync_ms, known) in [("buffered", 5, 0.1), ("fsync", 5, 5.1), ("fsync", 20, 20.1)] {
         let summary = run(&format!(
-            "duration = '4s'\ntopology.nodes = 1\n\
+            "duration = '4s'\ntopology.nodes = 1\ndisk.durability = '{durability}'\n\
              replication = {{ n = 1, consistency = 'one' }}\nworkload = {{ workload = 'a', rate = 20, records = 3 }}\n\
-             simulation = {{ client_latency = '50us', service_time = '0s', sync_time = '{sync_ms}ms', durability = '{durability}' }}\n[disk]"
+             simulation = {{ client_latency = '50us', service_time = '0s', sync_time = '{sync_ms}ms' }}"
         ));
         let case = format!("Durability `{durability}`, syncs of {sync_ms} ms, a round trip of 0.1 ms");
         table.row(
