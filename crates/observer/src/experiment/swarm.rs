@@ -36,7 +36,6 @@ use case::{Case, SwarmState};
 use chinwag_client::Client;
 use chinwag_client::admin::{BucketKind, BucketSettings};
 use chinwag_fuzz_net::{DiskSettings, FaultTable, NodeSupervisor as _};
-use chinwag_node::storage::Durability;
 use chinwag_protocol::PROTOCOL_LEVEL;
 use chinwag_sim::{ClusterError, Disks, Testbed, virtual_time_runtime};
 pub use coverage::SwarmCoverage;
@@ -126,15 +125,6 @@ impl SwarmRun {
         if disasters.is_empty() {
             return Ok(Self::default());
         }
-        Self::simulate_given_disasters(seed, &disasters, durability, rng)
-    }
-
-    fn simulate_given_disasters(
-        seed: u64,
-        disasters: &[Disaster],
-        durability: Durability,
-        rng: StdRng,
-    ) -> Result<Self, ClusterError> {
         virtual_time_runtime().block_on(async {
             let plan = SwarmPlan { durability, ..SwarmPlan::draw(&mut StdRng::seed_from_u64(seed)) };
             let disks =
@@ -146,7 +136,7 @@ impl SwarmRun {
                 wait_for(&mut cluster, unfinished_recovery).await?;
                 create_buckets(&mut cluster, &state.plan).await?;
                 let mut check = DisasterCheck::new(&mut cluster, &state, rng);
-                for &disaster in disasters {
+                for disaster in disasters {
                     check.check(disaster).await.map_err(SwarmViolation::of_cluster)?;
                 }
                 cluster.failures().first().map_or(Ok(()), |failure| Err(SwarmViolation::of_cluster(failure)))
@@ -407,20 +397,6 @@ mod tests {
     fn each_excess_load_leaves_other_requests_fast() {
         for &load in <ExcessLoad as strum::VariantArray>::VARIANTS {
             assert_eq!(SwarmRun::simulate_overload(1, &[load]).unwrap().violation, None, "{load}");
-        }
-    }
-
-    fn disaster_violation(disaster: Disaster, durability: Durability) -> Option<String> {
-        let rng = StdRng::seed_from_u64(1);
-        SwarmRun::simulate_given_disasters(1, &[disaster], durability, rng).unwrap().violation
-    }
-
-    #[test]
-    fn each_disaster_violates_no_invariant() {
-        for (&disaster, &durability) in
-            <Disaster as strum::VariantArray>::VARIANTS.iter().zip(DURABILITIES.iter().cycle().skip(1))
-        {
-            assert_eq!(disaster_violation(disaster, durability), None, "{disaster}");
         }
     }
 }

@@ -239,7 +239,8 @@ fn write_waits_for_a_sync_unless_the_model_says_otherwise() {
     for (model, waits) in
         [("", true), ("like = 'couchdb'", true), ("like = 'garage'", false), ("like = 'cassandra'", false)]
     {
-        let spec = resolve(&format!("{model}; links.latency = '10us'; workload = 'a'; r = 1")).unwrap();
+        let spec =
+            resolve(&format!("{model}; links.latency = '10us'; workload = 'a'; r = 1; nodes = 3")).unwrap();
         assert_eq!(spec.scenario.disk(), None);
         let results = spec.experiment(1).unwrap().simulate(RunOptions::default()).unwrap();
         let p50_ms = results.summarize(String::new(), String::new()).latency.writes.p50_ms.unwrap();

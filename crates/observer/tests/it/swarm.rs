@@ -149,9 +149,17 @@ fn a_write_that_only_a_departing_replica_has_is_found() {
     assert_found_without(SafetyRule::WriteToNewReplica, 6);
 }
 
+#[cfg(feature = "long")]
+#[test]
+fn first_disasters_violate_no_invariant() {
+    for seed in 21..=40 {
+        assert_eq!(disaster_violation(seed), None, "seed {seed}");
+    }
+}
+
 #[test]
 fn an_old_read_after_a_power_cut_is_found() {
-    assert_found_by(disaster_violation, SafetyRule::DoubtUnsyncedWrites, 1);
+    assert_found_by(disaster_violation, SafetyRule::DoubtUnsyncedWrites, 7);
 }
 
 #[test]

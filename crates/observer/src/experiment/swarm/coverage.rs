@@ -116,7 +116,7 @@ impl SwarmFeature {
                 Err("a forced recovery gives up the guarantees that the cases check")
             }
             Request::AcceptLostPartitions { .. } => {
-                Err("only a case that wipes all replicas sends the request")
+                Err("the check of disasters sends the request, after it has wiped several directories")
             }
             Request::Init => Err("the cases start from a static member list"),
             Request::RespAddresses | Request::ReportRefusals(_) => {

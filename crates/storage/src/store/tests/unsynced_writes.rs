@@ -12,7 +12,7 @@ const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
 
 struct Machine {
     disk: SimulatedDisk,
-    _directory: tempfile::TempDir,
+    _directory: TempDir,
 }
 
 impl Machine {
