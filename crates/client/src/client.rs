@@ -62,6 +62,7 @@ use crate::endpoint::ClientEndpoint;
 use crate::ids::OperationIdGenerator;
 use crate::route::Routing;
 use crate::system::ClientIdentity;
+use crate::window::SharedWrites;
 
 /// The default request timeout: 5 s. Override it with [`Client::with_timeout`], or for one request with
 /// [`Get::timeout`] or [`Put::timeout`].
@@ -80,6 +81,7 @@ const TIMEOUT_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 pub struct Client {
     transport: Transport,
     id_generator: Arc<OperationIdGenerator>,
+    pub(crate) shared_writes: SharedWrites,
     /// The kind of each bucket, as of the last time that [`Client::apply`] had to ask.
     kinds: Arc<Mutex<BTreeMap<String, BucketKind>>>,
     timeout: Duration,
@@ -226,6 +228,7 @@ impl Client {
         Self {
             transport,
             id_generator: Arc::default(),
+            shared_writes: SharedWrites::default(),
             kinds: Arc::default(),
             timeout: TIMEOUT_DEFAULT,
             bucket: None,

@@ -48,6 +48,8 @@ mod ids;
 pub mod merge;
 mod route;
 mod system;
+#[doc(hidden)]
+pub mod window;
 
 pub use chinwag_protocol::erasure::ErasureStep;
 pub use chinwag_protocol::listing::{KeySelector, PAGE_KEYS_MAX};

@@ -15,6 +15,7 @@
 
 mod backend;
 mod census;
+mod combining;
 mod commands;
 mod connection;
 mod cursors;

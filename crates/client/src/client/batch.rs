@@ -8,9 +8,7 @@ use futures_util::{StreamExt, stream};
 
 use super::{Client, GetResult, Put, PutResult, RequestError};
 use crate::Context;
-
-/// The maximum number of a batch's requests in flight. Requests to the same node share packets.
-pub(super) const BATCH_CONCURRENCY: usize = 32;
+use crate::window::Windowed;
 
 /// At least one request of a batch has failed. The other requests have taken effect.
 #[derive(Debug)]
@@ -30,7 +28,9 @@ impl<T, E: fmt::Display> fmt::Display for BatchError<T, E> {
 
 impl<T: fmt::Debug, E: std::error::Error> std::error::Error for BatchError<T, E> {}
 
-/// Sends `requests` concurrently, up to 32 at a time, and returns their results in order. The batch is not atomic.
+/// Sends `requests` concurrently, and returns their results in order. The batch is not atomic.
+///
+/// Up to 32 reads or large writes are in flight at a time. Up to about 1,000 small writes are, if the cluster keeps up with them.
 ///
 /// A request can be of any type and for any kind of bucket. It has its own options, and fails over to other nodes as it would alone.
 ///
@@ -52,7 +52,7 @@ pub async fn batch<T, E>(
     requests: impl IntoIterator<Item = impl IntoFuture<Output = Result<T, E>>>,
 ) -> Result<Vec<T>, BatchError<T, E>> {
     let requests = Vec::from_iter(requests.into_iter().map(IntoFuture::into_future));
-    let results: Vec<_> = stream::iter(requests).buffered(BATCH_CONCURRENCY).collect().await;
+    let results: Vec<_> = Windowed::new(stream::iter(requests)).collect().await;
     if results.iter().all(Result::is_ok) {
         Ok(results.into_iter().flatten().collect())
     } else {

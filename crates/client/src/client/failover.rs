@@ -8,12 +8,13 @@ use chinwag_protocol::codec;
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
-use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response};
+use chinwag_protocol::wire::{ErrorResponse, Mutation, PutRequest, Request, RequestHandler, Response};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Client, RequestError, Transport};
 use crate::connections::{ConnectionManager, NodeConnection};
+use crate::window::{is_write_with_short_reply, report_read};
 
 /// How long the client waits for a response after the coordinator's own timeout has expired.
 pub(super) const RESPONSE_GRACE: Duration = Duration::from_millis(500);
@@ -37,6 +38,15 @@ impl Client {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, RequestError>> {
+        match &request {
+            Request::Put(PutRequest { mutation: Mutation::Apply(operations), .. })
+                if !operations.iter().all(is_write_with_short_reply) =>
+            {
+                report_read();
+            }
+            Request::Put(put) => self.report_write(put, timeout),
+            _ => report_read(),
+        }
         // An in-process request gets a much smaller future, which matters to a gateway with many waiting watches.
         match &self.transport {
             Transport::Quic(connections) => Box::pin(async move {

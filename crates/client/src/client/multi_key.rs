@@ -12,11 +12,11 @@ use chinwag_protocol::typed::{Ttl, TypedValue};
 use chinwag_protocol::wire::{Request, Response};
 use futures_util::{Stream, StreamExt, stream};
 
-use super::batch::BATCH_CONCURRENCY;
 use super::request::ResponseFuture;
 use super::{Client, GetResult, RequestError, VersionedValue, to_timeout_ms, unexpected_response};
 #[cfg(doc)]
 use crate::ErrorCode;
+use crate::window::Windowed;
 
 /// A builder for one page of a key listing, from [`Client::list`]. Await it to send the request.
 #[derive(Debug)]
@@ -129,7 +129,7 @@ impl Client {
             };
             Ok(KeyEntry { key, contents })
         };
-        stream::iter(keys).map(move |key| read(minimums.remove(&key), key)).buffered(BATCH_CONCURRENCY)
+        Windowed::new(stream::iter(keys).map(move |key| read(minimums.remove(&key), key)))
     }
 }
 

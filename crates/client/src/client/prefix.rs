@@ -1,16 +1,14 @@
 //! Lists or deletes all keys that begin with a prefix.
 
-use std::pin::pin;
-
 use bytes::Bytes;
 use chinwag_protocol::auth::AnnouncedChange;
 use chinwag_protocol::wire::ErrorResponse;
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 
-use super::batch::BATCH_CONCURRENCY;
 use super::failover::repeat_while_transient;
 use super::replace::KeyReplacer;
 use super::{Client, RequestError};
+use crate::window::Windowed;
 
 /// The progress or the result of [`Client::delete_prefix`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -49,19 +47,18 @@ impl Client {
         let prefix = prefix.into();
         let replacer = &KeyReplacer::new(self).await?;
         replacer.announce(AnnouncedChange::DeletePrefix, &prefix).await?;
-        let delete = |key: Bytes| async move {
+        let delete = |key: Result<Bytes, RequestError>| async move {
+            let key = key?;
             let current = replacer.read(&key).await?;
             if current.exists() { replacer.write(&key, &current, None, 0).await.map(Some) } else { Ok(None) }
         };
         let mut result = PrefixDeletion::default();
-        let mut pages = pin!(self.list_all(prefix));
-        while let Some(keys) = pages.try_next().await? {
-            let mut deletes = stream::iter(keys).map(delete).buffer_unordered(BATCH_CONCURRENCY);
-            while let Some(is_deleted) = deletes.try_next().await? {
-                result.deleted += u64::from(is_deleted == Some(true));
-                result.changed_meanwhile += u64::from(is_deleted == Some(false));
-                on_progress(result);
-            }
+        let keys = self.list_all(prefix).map_ok(|keys| stream::iter(keys).map(Ok)).try_flatten();
+        let mut deletes = Windowed::new(keys.map(delete));
+        while let Some(is_deleted) = deletes.try_next().await? {
+            result.deleted += u64::from(is_deleted == Some(true));
+            result.changed_meanwhile += u64::from(is_deleted == Some(false));
+            on_progress(result);
         }
         Ok(result)
     }

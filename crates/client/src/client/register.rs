@@ -27,6 +27,7 @@ use super::{Client, RequestError, Transport, to_timeout_ms, unexpected_response}
 use crate::ErrorCode;
 use crate::connections::NodeConnection;
 use crate::ids::IssuedId;
+use crate::window::{report_read, report_values};
 
 /// The timeout of one attempt if there is another node to try. Half of the operation's elapsed time is added
 /// to it.
@@ -496,6 +497,13 @@ impl<'a> RegisterAttempts<'a> {
             let key = self.key.clone();
             let session = self.session.as_deref().cloned();
             let expiry = self.expiry;
+            match &operation {
+                RegisterOperation::RegisterUpdate(update) => {
+                    self.client.report_write(&(&key, update), self.client.timeout);
+                }
+                RegisterOperation::Read => report_read(),
+                _ => {}
+            }
             let request = |timeout_ms| {
                 let bucket = bucket.clone();
                 let key = key.clone();
@@ -506,6 +514,9 @@ impl<'a> RegisterAttempts<'a> {
             match self.send_with_retries(request).await? {
                 Response::Register(RegisterResponse { outcome, now_ms, session }) => {
                     self.responded_at_ms = now_ms;
+                    if let RegisterOutcome::Found(Some(found)) = &outcome {
+                        report_values(|| found.value.len());
+                    }
                     if let Some(token) = &mut self.session {
                         token.sealed = session;
                     }

@@ -18,6 +18,7 @@ use super::{Client, RequestError, to_timeout_ms, unexpected_response};
 use crate::ErrorCode;
 use crate::context::Context;
 use crate::route::Routing;
+use crate::window::report_values;
 
 pub(super) type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
 
@@ -403,7 +404,7 @@ impl<'a> IntoFuture for Get<'a> {
                 .map(|(dot, written_at_ms)| ConflictingDelete { dot, written_at_ms })
                 .collect();
             let context = Context::from_sealed(context);
-            Ok(GetResult {
+            let result = GetResult {
                 siblings,
                 conflicting_deletes,
                 collection,
@@ -413,7 +414,9 @@ impl<'a> IntoFuture for Get<'a> {
                 waited,
                 staleness,
                 staleness_bound,
-            })
+            };
+            report_values(|| result.value_bytes());
+            Ok(result)
         })
     }
 }

@@ -7,6 +7,7 @@ use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::typed::Expiry;
+use chinwag_client::window::Windowed;
 use chinwag_client::{Client, ContextError, CursorError, KeySelector, MaxStaleness, PAGE_KEYS_MAX, Watch};
 use chinwag_protocol::auth::Permission;
 use chinwag_protocol::stall::WriteScope;
@@ -34,10 +35,6 @@ const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering")
 /// proxy timeouts.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const BATCH_KEYS_MAX: usize = 1000;
-/// A batch get reads this many keys concurrently.
-const BATCH_GET_CONCURRENCY: usize = 16;
-/// A batch put writes this many keys concurrently.
-const BATCH_PUT_CONCURRENCY: usize = 32;
 /// A batch get reads no more keys once its response reaches this size.
 const BATCH_GET_BYTES: usize = 4 << 20;
 
@@ -170,8 +167,7 @@ pub(crate) async fn get(call: ApiCall) -> HandlerResult {
         };
         Ok::<_, Problem>((result.map_err(Problem::from_read_error)?, memory))
     };
-    let mut results =
-        stream::iter(0..keys.len()).map(|index| Box::pin(read_item(index))).buffered(BATCH_GET_CONCURRENCY);
+    let mut results = Windowed::new(stream::iter(0..keys.len()).map(|index| Box::pin(read_item(index))));
     let mut items = JsonArray::default();
     let mut memory = call.memory.charge(0);
     let mut has_space = true;
@@ -238,7 +234,7 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
         check_start(latest_start)?;
         put.await
     }));
-    let results: Vec<_> = stream::iter(puts).buffered(BATCH_PUT_CONCURRENCY).collect().await;
+    let results: Vec<_> = Windowed::new(stream::iter(puts)).collect().await;
     let items =
         results.into_iter().map(|result| result.map_or_else(|error| Item::Failed { error }, Item::Done));
     Ok(json(&Vec::from_iter(items)))

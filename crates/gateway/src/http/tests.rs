@@ -288,14 +288,17 @@ async fn only_the_rejection_of_a_request_that_ignores_retry_after_is_delayed() {
 
 #[tokio::test(start_paused = true)]
 async fn batch_starts_no_item_after_its_timeout() {
-    for (path, item, concurrency) in
-        [("get", r#""slow""#, 16), ("put", r#"{"key": "slow", "value": ""}"#, 32)]
-    {
+    let put = format!(r#"{{"key": "slow", "value": "{}"}}"#, "a".repeat(2048));
+    for (path, item) in [("get", r#""slow""#), ("put", &put)] {
         let body = format!("[{}]", [item; 100].join(","));
         let headers = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
         let line = format!("POST /v1/buckets/l/batch/{path}?timeout=10s");
         let (_, response) = request_from(&gateway(false), 1, &line, &headers, &body).await;
-        assert_eq!(response.matches("too-much").count(), 100 - 2 * concurrency, "{response}");
+        assert_eq!(
+            response.matches("too-much").count(),
+            100 - 2 * chinwag_client::window::BASE_OPERATIONS,
+            "{response}"
+        );
     }
 }
 

@@ -4,16 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use chinwag_client::typed::{TypedError, TypedOp};
+use chinwag_client::window::Windowed;
 use chinwag_protocol::memory::MemoryCharge;
-use futures_util::future::join_all;
-use tokio::time::Instant;
+use futures_util::{StreamExt as _, stream};
 
 use super::backend::{Backend, OperationResult};
 use super::commands::DataCommand;
 use super::error::{CommandError, CommandResult};
-use super::multi_key::{apply_each, charge, combine, concurrency, quota_error};
+use super::multi_key::{RenewedDeadline, apply_each, charge, combine, quota_error};
 use super::reply::Reply;
-use crate::shared::limits::COMMAND_TIMEOUT;
 
 /// For each key, the results of its operations in order, or the error of its request.
 type KeyResults = BTreeMap<Bytes, CommandResult<VecDeque<OperationResult>>>;
@@ -38,8 +37,7 @@ pub(super) async fn execute(
         DataCommand::Keys(operations, format) => format(apply_each(backend, operations, memory).await?)?,
         DataCommand::Keyspace(command) => Box::pin(command.execute(backend.clone(), memory)).await?,
         DataCommand::Transaction(commands) | DataCommand::TransactionPart(commands) => {
-            let results =
-                Box::pin(apply_by_key(backend.clone(), group_by_key(&commands), memory, is_write)).await;
+            let results = Box::pin(apply_by_key(backend, group_by_key(&commands), memory, is_write)).await;
             if is_whole_transaction && let Some(Err(error)) = results.values().next() {
                 return Err(error.clone());
             }
@@ -65,39 +63,33 @@ fn group_by_key(commands: &[DataCommand]) -> Vec<(Bytes, Vec<TypedOp>)> {
 /// Applies the operations of each key with one atomic request. The duration depends on the number of keys, so
 /// progress renews the deadline.
 async fn apply_by_key(
-    mut backend: Backend,
+    backend: &Backend,
     by_key: Vec<(Bytes, Vec<TypedOp>)>,
     memory: &mut MemoryCharge,
     is_write: bool,
 ) -> KeyResults {
+    let deadline = RenewedDeadline::new(backend);
+    let requests = stream::iter(0..by_key.len()).map(|index| {
+        let (key, operations) = &by_key[index];
+        // One read serves all reads of a key that is not written.
+        let shares_read = operations.len() > 1 && operations.iter().all(TypedOp::is_read);
+        deadline.apply(
+            backend,
+            key.clone(),
+            if shares_read { vec![TypedOp::Read] } else { operations.clone() },
+        )
+    });
+    let mut responses = Windowed::new(requests).sequential(backend.login.is_ordered);
     let mut all_results = KeyResults::new();
-    for chunk in by_key.chunks(concurrency(&backend)) {
-        let results =
-            join_all(chunk.iter().map(|(key, operations)| apply_to_key(&backend, key, operations))).await;
-        if !results.iter().any(|result| result.as_ref().is_err_and(CommandError::is_outage)) {
-            backend.deadline = Instant::now() + COMMAND_TIMEOUT;
-        }
-        for ((key, operations), results) in chunk.iter().zip(results) {
-            // The only result of a key that is not written serves all of its reads.
-            let results = results.map(|results| {
-                let results = results.into_iter().cycle().take(operations.len());
-                results.map(|result| charge(result?, memory, is_write)).collect()
-            });
-            all_results.insert(key.clone(), results);
-        }
+    for (key, operations) in &by_key {
+        let Some(results) = responses.next().await else { break };
+        let results = results.map(|results| {
+            let results = results.into_iter().cycle().take(operations.len());
+            results.map(|result| charge(result?, memory, is_write)).collect()
+        });
+        all_results.insert(key.clone(), results);
     }
     all_results
-}
-
-async fn apply_to_key(
-    backend: &Backend,
-    key: &Bytes,
-    operations: &[TypedOp],
-) -> CommandResult<Vec<OperationResult>> {
-    if operations.len() > 1 && operations.iter().all(TypedOp::is_read) {
-        return backend.apply_atomically(key.clone(), vec![TypedOp::Read]).await;
-    }
-    backend.apply_atomically(key.clone(), operations.to_vec()).await
 }
 
 /// Divides the results among the commands, and returns the reply to each.

@@ -1,22 +1,23 @@
 //! The commands that list a database's keys.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply};
+use chinwag_client::window::Windowed;
 use chinwag_client::{KeyPage, PAGE_KEYS_MAX};
 use chinwag_protocol::auth::AnnouncedChange;
 use chinwag_protocol::memory::MemoryCharge;
+use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
 use super::backend::Backend;
 use super::commands::{KeyspaceCommand, ScanOptions, type_name};
 use super::error::{CommandError, CommandResult, ErrorPrefix};
 use super::glob::Glob;
-use super::multi_key::apply_each;
+use super::multi_key::{RenewedDeadline, apply_each};
 use super::reply::Reply;
 use crate::shared::limits::COMMAND_TIMEOUT;
-
-/// The number of keys that `FLUSHDB` deletes within one timeout, unless the connection is ordered.
-const DELETE_BATCH: usize = 32;
 
 impl KeyspaceCommand {
     pub(super) async fn execute(
@@ -58,7 +59,7 @@ impl KeyspaceCommand {
                 for database in databases {
                     backend.login.announce(change, &database)?;
                     backend.database = database;
-                    let result = flush(&mut backend, memory, &mut has_deleted).await;
+                    let result = flush(&mut backend, &mut has_deleted).await;
                     result.map_err(|error| if has_deleted { error.after_write() } else { error })?;
                 }
                 Ok(Reply::OK)
@@ -100,19 +101,30 @@ impl FullListing {
     }
 }
 
-async fn flush(
-    backend: &mut Backend,
-    memory: &mut MemoryCharge,
-    has_deleted: &mut bool,
-) -> CommandResult<()> {
+/// Deletes all keys of the backend's database. Sets `has_deleted` if a key may have been deleted.
+async fn flush(backend: &mut Backend, has_deleted: &mut bool) -> CommandResult<()> {
     let mut listing = FullListing::new(Glob::any());
     while let Some(page) = listing.next_page(backend).await? {
-        for keys in page.chunks(if backend.login.is_ordered { 1 } else { DELETE_BATCH }) {
-            let deletes = keys.iter().map(|key| (key.clone(), TypedOp::Delete)).collect();
-            apply_each(backend, deletes, memory).await?;
-            *has_deleted = true;
-            backend.deadline = Instant::now() + COMMAND_TIMEOUT;
+        let deadline = RenewedDeadline::new(backend);
+        let group = backend.admitted_together();
+        let has_failed = AtomicBool::new(false);
+        let mut keys = page.into_iter();
+        let deletes = stream::iter(std::iter::from_fn(|| {
+            let key = keys.next().filter(|_| !has_failed.load(Relaxed))?;
+            Some(deadline.apply(&group, key, vec![TypedOp::Delete]))
+        }));
+        // The delete of a typed key reads its value, which may be large.
+        let mut deletes = Windowed::new(deletes).starting_at_base().sequential(backend.login.is_ordered);
+        let mut outcome = Ok(());
+        // The deletes in flight must finish before a later command starts.
+        while let Some(results) = deletes.next().await {
+            let result = results.and_then(|results| results.into_iter().try_for_each(|it| it.map(drop)));
+            *has_deleted |= result.as_ref().err().is_none_or(|error| error.prefix == ErrorPrefix::Unknown);
+            outcome = outcome.and(result);
+            has_failed.store(outcome.is_err(), Relaxed);
         }
+        outcome?;
+        backend.deadline = deadline.get();
     }
     Ok(())
 }

@@ -2,14 +2,43 @@
 
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply};
+use chinwag_client::window::Windowed;
 use chinwag_protocol::memory::MemoryCharge;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::backend::{Backend, OperationResult};
 use super::error::{CommandError, CommandResult, ErrorPrefix};
+use crate::shared::limits::COMMAND_TIMEOUT;
 
-/// The maximum number of requests in flight for one command with several keys.
-const KEY_CONCURRENCY: usize = 32;
+/// The deadline of a command whose duration depends on the number of its keys, and which times out only without progress.
+pub(super) struct RenewedDeadline(Mutex<Instant>);
+
+impl RenewedDeadline {
+    pub(super) fn new(backend: &Backend) -> Self {
+        Self(backend.deadline.into())
+    }
+
+    pub(super) fn get(&self) -> Instant {
+        *self.0.lock()
+    }
+
+    /// Applies `operations` to one key with one atomic request. Any result except an outage renews the deadline.
+    pub(super) async fn apply(
+        &self,
+        backend: &Backend,
+        key: Bytes,
+        operations: Vec<TypedOp>,
+    ) -> CommandResult<Vec<OperationResult>> {
+        let backend = Backend { deadline: self.get(), ..backend.clone() };
+        let results = backend.apply_atomically(key, operations).await;
+        if !results.as_ref().is_err_and(CommandError::is_outage) {
+            *self.0.lock() = Instant::now() + COMMAND_TIMEOUT;
+        }
+        results
+    }
+}
 
 /// Applies each operation to its key. If only some of the writes succeed, the error is `UNKNOWN`.
 pub(super) async fn apply_each(
@@ -20,9 +49,8 @@ pub(super) async fn apply_each(
     let is_write = operations.iter().any(|(_, operation)| !operation.is_read());
     let group = (operations.len() > 1).then(|| Box::new(backend.admitted_together()));
     let backend = group.as_deref().unwrap_or(backend);
-    let mut results = stream::iter(operations)
-        .map(|(key, operation)| backend.apply(key, operation))
-        .buffered(concurrency(backend));
+    let requests = stream::iter(operations).map(|(key, operation)| backend.apply(key, operation));
+    let mut results = Windowed::new(requests).sequential(backend.login.is_ordered);
     let mut charged = Vec::new();
     while let Some(result) = results.next().await {
         match result.and_then(|reply| charge(reply, memory, is_write)) {
@@ -32,11 +60,6 @@ pub(super) async fn apply_each(
         }
     }
     combine(charged, is_write)
-}
-
-/// Returns the maximum number of keys that one command uses at a time.
-pub(super) fn concurrency(backend: &Backend) -> usize {
-    if backend.login.is_ordered { 1 } else { KEY_CONCURRENCY }
 }
 
 /// Returns the replies of a command's operations, or its first error.

@@ -2,32 +2,41 @@
 //! commands on its keys. Replies leave in the order of the commands.
 
 use std::collections::BTreeMap;
-use std::future::ready;
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::Bytes;
+use chinwag_client::window::Window;
 use chinwag_protocol::memory::MemoryCharge;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesOrdered;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::backend::Backend;
+use super::combining::{WriteSeries, combinable_operation};
 use super::commands::DataCommand;
 use super::execute::execute;
 use super::reply::Reply;
-use crate::shared::limits::COMMAND_TIMEOUT;
+use crate::shared::limits::{COMMAND_TIMEOUT, PIPELINE_MAX};
 
 pub(super) struct Pipeline {
-    commands: FuturesOrdered<BoxFuture<'static, FinishedCommand>>,
-    /// For each key, a token that is canceled when the latest command on that key has finished.
-    latest: BTreeMap<Bytes, CancellationToken>,
+    commands: Window<BoxFuture<'static, FinishedCommand>>,
+    latest: BTreeMap<Bytes, LatestCommand>,
     /// When the cluster last completed a command of this connection.
     progress_at: Arc<Mutex<Instant>>,
     /// The likely size of the next read's reply: that of the latest large reply, halved by each later reply.
     expected_reply_bytes: usize,
+}
+
+/// The latest command on a key.
+struct LatestCommand {
+    /// Canceled when the command has finished.
+    finished: CancellationToken,
+    /// The series that the command belongs to, and that the key's next write can join.
+    series: Option<Arc<WriteSeries>>,
 }
 
 struct FinishedCommand {
@@ -41,15 +50,16 @@ struct FinishedCommand {
 impl Pipeline {
     pub(super) fn new() -> Self {
         Self {
-            commands: FuturesOrdered::new(),
+            commands: Window::new(PIPELINE_MAX, |command: &FinishedCommand| !command.reply.reports_outage()),
             latest: BTreeMap::new(),
             progress_at: Arc::new(Instant::now().into()),
             expected_reply_bytes: 0,
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.commands.len()
+    /// Returns true if another command may start.
+    pub(super) fn has_capacity(&self) -> bool {
+        self.commands.has_capacity()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -58,7 +68,7 @@ impl Pipeline {
 
     /// Appends a reply that needs no request to the cluster.
     pub(super) fn push_reply(&mut self, reply: Reply, memory: MemoryCharge) {
-        self.commands.push_back(Box::pin(ready(FinishedCommand {
+        self.commands.push(Box::pin(ready(FinishedCommand {
             reply,
             result_bytes: 0,
             keys: Vec::new(),
@@ -83,16 +93,29 @@ impl Pipeline {
     ) {
         let keys = command.keys();
         let finished = CancellationToken::new();
-        let predecessors =
-            Vec::from_iter(keys.iter().filter_map(|key| self.latest.insert(key.clone(), finished.clone())));
+        let series = combinable_operation(&command, &backend, memory.bytes()).and_then(|operation| {
+            let latest = self.latest.get(keys.first()?).filter(|latest| !latest.finished.is_cancelled())?;
+            let series = latest.series.clone().unwrap_or_default();
+            series.push(operation.clone());
+            Some(series)
+        });
+        let predecessors = Vec::from_iter(keys.iter().filter_map(|key| {
+            let latest = LatestCommand { finished: finished.clone(), series: series.clone() };
+            Some(self.latest.insert(key.clone(), latest)?.finished)
+        }));
         let progress_at = self.progress_at.clone();
         let queued_at = Instant::now();
-        self.commands.push_back(Box::pin(async move {
+        self.commands.push(Box::pin(async move {
             for predecessor in predecessors {
                 predecessor.cancelled().await;
             }
             backend.deadline = backend.deadline.max(*progress_at.lock() + COMMAND_TIMEOUT);
-            let result = execute(&backend, command, &mut memory).await;
+            let result = match (series, command) {
+                (Some(series), DataCommand::Key(key, _, format)) => {
+                    format(Box::pin(series.next_result(&backend, key)).await).map(|reply| (reply, 0))
+                }
+                (_, command) => execute(&backend, command, &mut memory).await,
+            };
             finished.cancel();
             let now = Instant::now();
             backend.gateway.metrics.resp_duration.observe(now - queued_at);
@@ -112,13 +135,27 @@ impl Pipeline {
 
     /// Runs the commands until the oldest has a reply. Returns `None` if there is no command. Cancel safe.
     pub(super) async fn next_reply(&mut self) -> Option<Reply> {
-        let FinishedCommand { reply, result_bytes, keys, .. } = self.commands.next().await?;
+        let command = self.commands.next().await?;
+        Some(self.remove(command))
+    }
+
+    /// Like [`next_reply`](Self::next_reply), but returns `None` as soon as another command may start.
+    pub(super) async fn next_reply_or_capacity(&mut self) -> Option<Reply> {
+        let command = poll_fn(|context| match self.commands.poll_next_unpin(context) {
+            Poll::Pending if self.commands.has_capacity() => Poll::Ready(None),
+            polled => polled,
+        });
+        let command = command.await?;
+        Some(self.remove(command))
+    }
+
+    fn remove(&mut self, FinishedCommand { reply, result_bytes, keys, .. }: FinishedCommand) -> Reply {
         for key in keys {
-            if self.latest.get(&key).is_some_and(CancellationToken::is_cancelled) {
+            if self.latest.get(&key).is_some_and(|latest| latest.finished.is_cancelled()) {
                 self.latest.remove(&key);
             }
         }
         self.expected_reply_bytes = result_bytes.max(self.expected_reply_bytes / 2);
-        Some(reply)
+        reply
     }
 }

@@ -21,7 +21,7 @@ use super::pipeline::Pipeline;
 use super::reply::{Reply, RespVersion};
 use crate::shared::ByteStream;
 use crate::shared::backlog::{Backlog, BacklogReader};
-use crate::shared::limits::{PIPELINE_MAX, SHUTDOWN_GRACE, TRANSFER_TIMEOUT, UNSENT_BYTES_MAX};
+use crate::shared::limits::{SHUTDOWN_GRACE, TRANSFER_TIMEOUT, UNSENT_BYTES_MAX};
 use crate::shared::state::GatewayState;
 
 /// The maximum size of one read from the socket.
@@ -202,8 +202,12 @@ impl RespTransport {
     }
 
     async fn wait_for_capacity(&mut self) {
-        while self.pipeline.len() >= PIPELINE_MAX {
-            self.advance().await;
+        while !self.pipeline.has_capacity() {
+            tokio::select! {
+                biased;
+                reply = self.pipeline.next_reply_or_capacity() => reply.iter().for_each(|reply| self.encode(reply)),
+                () = self.output.send(), if self.output.has_unsent() => {}
+            }
         }
         while self.output.buffer.len() > UNSENT_BYTES_MAX || self.output.memory.is_at_limit() {
             self.wait_for_client().await;

@@ -36,7 +36,7 @@ pub(crate) struct InputAge {
     pub(crate) turn_wait: Duration,
     /// Whether the backlog has been left unread for lack of a turn, or behind a request that failed. A client that receives
     /// successes does not give up.
-    was_unread: bool,
+    pub(crate) was_unread: bool,
 }
 
 /// A reader that keeps a [`Backlog`] up to date.

@@ -41,7 +41,7 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 pub(crate) const UNAUTHENTICATED_BYTES_MAX: usize = 4 << 10;
 /// The time within which a RESP command gets a reply. After 5 s, redis-py sends a command again.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of commands in flight on one RESP connection.
+/// The maximum number of commands in flight on one RESP connection, unless they are small writes.
 pub(crate) const PIPELINE_MAX: usize = 128;
 /// A RESP connection starts no command while its unsent replies exceed this size.
 pub(crate) const UNSENT_BYTES_MAX: usize = 16 << 20;

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use chinwag_protocol::auth::AnnouncedChange;
 use chinwag_protocol::bulk::{BulkRequest, BulkResponse, DecodedKey, ExportedKey, SavedValue};
 use chinwag_protocol::wire::{ErrorCode, Response};
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::file::BackupItem;
 use super::{ClusterBackupReader, TransferError};
-use crate::client::batch::BATCH_CONCURRENCY;
 use crate::client::replace::{CurrentValue, KeyReplacer};
 use crate::client::unexpected_response;
+use crate::window::Windowed;
 use crate::{AdminClient, Client, RequestError};
 
 /// The options of [`AdminClient::plan_live_restore`].
@@ -102,21 +102,20 @@ impl AdminClient<'_> {
         options: LiveRestoreOptions,
         mut on_key: impl FnMut(RestoredKey),
     ) -> Result<LiveRestorePlan, TransferError> {
-        let (mut selected, replacer) = SelectedKeys::open(self, backup, &options).await?;
+        let (selected, replacer) = SelectedKeys::open(self, backup, &options).await?;
         let (replacer, replace) = (&replacer, options.replace);
-        let plan_key = |SavedKey { key, position, decoded, percent, .. }| async move {
+        let plan_key = |saved: Result<SavedKey, TransferError>| async move {
+            let SavedKey { key, position, decoded, percent, .. } = saved?;
             let (outcome, _) = compare(replacer, &key, decoded, replace).await?;
-            Ok::<_, RequestError>((position, RestoredKey { key, outcome, percent }))
+            Ok::<_, TransferError>((position, RestoredKey { key, outcome, percent }))
         };
         let mut changes = BTreeMap::new();
-        while let Some(keys) = selected.next_chunk(|_| true).await? {
-            let mut planned = stream::iter(keys).map(plan_key).buffer_unordered(BATCH_CONCURRENCY);
-            while let Some((position, key)) = planned.try_next().await? {
-                if matches!(key.outcome, RestoreOutcome::Created | RestoreOutcome::Replaced) {
-                    changes.insert(position, key.outcome == RestoreOutcome::Replaced);
-                }
-                on_key(key);
+        let mut planned = Windowed::new(selected.into_stream(|_| true).map(plan_key));
+        while let Some((position, key)) = planned.try_next().await? {
+            if matches!(key.outcome, RestoreOutcome::Created | RestoreOutcome::Replaced) {
+                changes.insert(position, key.outcome == RestoreOutcome::Replaced);
             }
+            on_key(key);
         }
         Ok(LiveRestorePlan { options, changes })
     }
@@ -150,16 +149,19 @@ impl AdminClient<'_> {
         LiveRestorePlan { options, changes }: &LiveRestorePlan,
         mut on_key: impl FnMut(RestoredKey),
     ) -> Result<(), TransferError> {
-        let (mut selected, replacer) = SelectedKeys::open(self, backup, options).await?;
+        let (selected, replacer) = SelectedKeys::open(self, backup, options).await?;
         let change =
             if options.replace { AnnouncedChange::RestoreReplacing } else { AnnouncedChange::RestoreAbsent };
         replacer.announce(change, &options.prefix).await?;
-        let restore = |saved: SavedKey| restore_key(&replacer, changes[&saved.position], saved);
-        while let Some(keys) = selected.next_chunk(|position| changes.contains_key(&position)).await? {
-            let mut restored = stream::iter(keys).map(restore).buffer_unordered(BATCH_CONCURRENCY);
-            while let Some(key) = restored.try_next().await? {
-                on_key(key);
-            }
+        let replacer = &replacer;
+        let restore = |saved: Result<SavedKey, TransferError>| async move {
+            let saved = saved?;
+            Ok::<_, TransferError>(restore_key(replacer, changes[&saved.position], saved).await?)
+        };
+        let keys = selected.into_stream(|position| changes.contains_key(&position));
+        let mut restored = Windowed::new(keys.map(restore));
+        while let Some(key) = restored.try_next().await? {
+            on_key(key);
         }
         Ok(())
     }
@@ -189,6 +191,18 @@ impl<'a, R: Read> SelectedKeys<'a, R> {
         // The cluster's version and the permission are checked even if the backup has no key to restore.
         decode(admin.client, target, Vec::new()).await?;
         Ok((Self { admin, backup, options, bucket, next_position: 0, percent: 0 }, replacer))
+    }
+
+    /// Returns the keys at the positions that `is_wanted` accepts. Each partition has its own chunks, so a window must span them.
+    fn into_stream(
+        self,
+        is_wanted: impl Fn(u64) -> bool + Copy,
+    ) -> impl Stream<Item = Result<SavedKey, TransferError>> {
+        let chunks = stream::try_unfold(self, move |mut selected| async move {
+            let keys = selected.next_chunk(is_wanted).await?;
+            Ok::<_, TransferError>(keys.map(|keys| (stream::iter(keys).map(Ok), selected)))
+        });
+        chunks.try_flatten()
     }
 
     /// Returns the next keys at the positions that `is_wanted` accepts, or `None` at the end of the backup.

@@ -22,8 +22,8 @@ use crate::route::RouteTo;
 
 /// The time within which a request must reach a node. The response has no deadline.
 const BULK_TIMEOUT: Duration = Duration::from_secs(30);
-/// An import sends this many pages at once.
-const CONCURRENT_PAGES_MAX: usize = 8;
+/// An import sends this many pages at once. Each partition has its own pages, and the pages in flight share their syncs.
+const CONCURRENT_PAGES_MAX: usize = 64;
 /// An import sends fewer pages at once if they have this many bytes.
 const CONCURRENT_BYTES_MAX: usize = 256 << 10;
 

@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 
 use super::{RegisterAttempts, RegisterChange, RegisterContents, RegisterError, compat, unexpected_outcome};
 use crate::client::{ApplyResult, Client};
+use crate::window::{is_write_with_short_reply, report_read};
 
 impl Client {
     /// Applies 1 to 1,024 `operations` to the register `key`, in order and as one linearizable step. Unlike [`Client::apply`],
@@ -76,6 +77,11 @@ impl RegisterChange<'_, Vec<TypedOp>> {
             return Ok(ApplyResult { replies, ..ApplyResult::default() });
         }
         let encoded = codec::encode(&operations);
+        if operations.iter().all(is_write_with_short_reply) {
+            client.report_write(&(&attempts.key, &encoded), client.timeout);
+        } else {
+            report_read();
+        }
         let list = |id, acked_before_us| {
             RegisterOperation::Apply(RegisterList {
                 id,
