@@ -15,12 +15,13 @@
 //! - `on_demand` repairs the replica groups that sessions are waiting for.
 //! - `exchange_status`, `log` and `progress` track this work, and `bandwidth` and `backoff` limit its traffic.
 //!
-//! All of this work runs in steps of the [background budget](crate::background).
+//! All of this work runs in steps of the [background budget](crate::background), and `commits` lets those steps share syncs.
 
 pub(crate) mod anti_entropy;
 mod backoff;
 mod bandwidth;
 mod collisions;
+mod commits;
 pub(crate) mod deleted_buckets;
 pub(crate) mod erasure;
 mod exchange;

@@ -11,6 +11,7 @@ use chinwag_storage::WriteError;
 use tokio::time::sleep;
 
 use super::RepairService;
+use super::commits::PendingCommits;
 use crate::buckets::{Bucket, bucket_id};
 
 /// The interval at which the configuration is checked for deleted buckets.
@@ -40,17 +41,19 @@ pub(crate) async fn run(repair: Arc<RepairService>) {
 /// Removes all records of a deleted bucket.
 pub(super) async fn purge(repair: &RepairService, bucket: &Bucket) -> Result<(), WriteError> {
     let mut purge = repair.store.purge_bucket(bucket_id(bucket), bucket.kind.has_registers());
+    let mut commits = PendingCommits::default();
     loop {
         match repair.step(|| purge.step(&repair.store)).await {
             Ok(Some(commit)) => {
                 // After a failed commit, the next step fails.
-                commit.await.ok();
+                commits.push(commit).await.ok();
             }
             Ok(None) => break,
             Err(WriteError::Rejected(_)) => sleep(CHECK_INTERVAL).await,
             Err(error) => return Err(error),
         }
     }
+    commits.finish().await.ok();
     if purge.removed() > 0 {
         tracing::info!(
             bucket = bucket.name,

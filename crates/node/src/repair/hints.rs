@@ -17,7 +17,7 @@ use chinwag_membership::{NodeId, PartitionId, Position};
 use chinwag_protocol::codec;
 use chinwag_protocol::wire::MemberState;
 use chinwag_safety::without_rule;
-use chinwag_storage::{CommitError, IncomingState, KeyState, ReadError, StoreKey, WriteError};
+use chinwag_storage::{CommitError, IncomingState, KeyState, ReadError, StatePage, StoreKey, WriteError};
 use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use rand::RngExt;
@@ -26,6 +26,7 @@ use tokio::time::sleep;
 use tracing::Instrument as _;
 
 use super::RepairService;
+use super::commits::PendingCommits;
 use super::exchange::ExchangeError;
 use super::large_values::is_large;
 use super::stream::ExchangeStream;
@@ -40,6 +41,9 @@ use crate::replica::ReplicaHandler;
 const RETRY: Duration = Duration::from_secs(1);
 /// The typical size of a hint's ring position, dot and causal context.
 const HINT_OVERHEAD_BYTES: usize = 64;
+/// A round of delivery reads further pages until it has this many bytes or pages. Its hints share the target's syncs.
+const ROUND_BYTES_MAX: usize = 256 << 10;
+const ROUND_PAGES_MAX: usize = 8;
 
 /// A key, and the state that is stored for an unavailable primary of that key.
 pub(super) type Hint = (StoreKey, Arc<KeyState>);
@@ -123,7 +127,7 @@ pub(super) async fn deliver_all(repair: &RepairService, target: NodeId, rerouted
         return;
     }
     let member = view.name(target);
-    let mut delivery = HintDelivery { repair, target, is_alive };
+    let mut delivery = HintDelivery { repair, target, is_alive, deletions: Mutex::default() };
     match delivery.run().await {
         Ok(DeliveryOutcome { hints, stuck }) => {
             if hints > 0 {
@@ -182,13 +186,15 @@ struct HintDelivery<'a> {
     /// Whether the target is believed to be alive and to accept writes. If not, only hints for keys that now
     /// have other primaries are delivered.
     is_alive: bool,
+    /// The deletions of the delivered hints. A hint that returns after a crash is only delivered again.
+    deletions: Mutex<PendingCommits>,
 }
 
 impl HintDelivery<'_> {
     /// Tries to deliver every hint. A hint that a primary cannot store is kept. If a primary is unreachable,
     /// the pass ends and all remaining hints are kept.
     async fn run(&mut self) -> Result<DeliveryOutcome, DeliveryError> {
-        let RepairService { store, peers, .. } = self.repair;
+        let peers = &self.repair.peers;
         let mut total = DeliveryOutcome::default();
         let mut after = None;
         loop {
@@ -196,7 +202,7 @@ impl HintDelivery<'_> {
                 self.is_alive = true;
                 after = None;
             }
-            let page = self.repair.step(|| store.hints(self.target.0, after.as_ref(), KEYS_PER_PAGE)).await?;
+            let page = self.read_round(after.as_ref()).await?;
             let groups = page.states.chunk_by(|(a, a_state), (b, b_state)| {
                 !is_large(a_state)
                     && !is_large(b_state)
@@ -211,9 +217,27 @@ impl HintDelivery<'_> {
                 total.hints += hints;
                 total.stuck |= stuck;
             }
-            let Some(last) = page.next else { return Ok(total) };
+            let Some(last) = page.next else {
+                std::mem::take(self.deletions.get_mut()).finish().await?;
+                return Ok(total);
+            };
             after = Some(if last_group_waits { self.end_of_partition(&last).max(last) } else { last });
         }
+    }
+
+    /// Reads the hints that are delivered together. Most hints of an unavailable target are skipped, so that round is one page.
+    async fn read_round(&self, after: Option<&StoreKey>) -> Result<StatePage, ReadError> {
+        let (repair, target) = (self.repair, self.target.0);
+        let mut round = repair.step(|| repair.store.hints(target, after, KEYS_PER_PAGE)).await?;
+        for _ in 1..ROUND_PAGES_MAX {
+            if !self.is_alive || round.next.is_none() || hint_bytes(&round.states) >= ROUND_BYTES_MAX {
+                break;
+            }
+            let page = repair.step(|| repair.store.hints(target, round.next.as_ref(), KEYS_PER_PAGE)).await?;
+            round.states.extend(page.states);
+            round.next = page.next;
+        }
+        Ok(round)
     }
 
     fn partition_of(&self, key: &StoreKey) -> PartitionId {
@@ -275,9 +299,7 @@ impl HintDelivery<'_> {
         {
             return Ok(vec![self.send_large(primary, epoch_tag, hint.clone()).await?]);
         } else {
-            let bytes =
-                hints.iter().map(|(key, state)| HINT_OVERHEAD_BYTES + key.key.len() + state.value_bytes());
-            self.repair.bandwidth().acquire(bytes.sum()).await;
+            self.repair.bandwidth().acquire(hint_bytes(&hints)).await;
             topology
                 .replica_rpc()
                 .request_write(primary, &PeerRequest::DeliverHints { epoch_tag, hints })
@@ -312,10 +334,16 @@ impl HintDelivery<'_> {
     /// Deletes `hints`. A hint that a concurrent put has updated is kept for the next pass.
     async fn delete(&self, hints: &[Hint]) -> Result<(), DeliveryError> {
         for hints in hints.chunks(KEYS_PER_STEP) {
-            self.repair.step(|| self.repair.store.delete_hints(self.target.0, hints)).await?.await?;
+            let commit = self.repair.step(|| self.repair.store.delete_hints(self.target.0, hints)).await?;
+            self.deletions.lock().await.push(commit).await?;
         }
         Ok(())
     }
+}
+
+/// Returns the approximate size of `hints` in a message.
+fn hint_bytes(hints: &[Hint]) -> usize {
+    hints.iter().map(|(key, state)| HINT_OVERHEAD_BYTES + key.key.len() + state.value_bytes()).sum()
 }
 
 /// Serves a stream that `peer` has opened with [`ExchangeFrame::Hint`].
