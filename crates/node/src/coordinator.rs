@@ -7,7 +7,8 @@
 //! and the write quorum. `read_policy` decides which replicas a get contacts and repairs. `typed` adds a read
 //! to the writes of typed buckets, and `combining` joins those of one key. `hot_keys` finds the most costly keys.
 //! `staleness` counts stale reads. `bounded` serves gets with a maximum
-//! staleness, which `safe_time` proves. `large_reads` limits the memory of the values that gets hold.
+//! staleness, which `safe_time` proves. `large_reads` limits the memory of the values that gets hold. `slow_disk` passes
+//! puts to another primary while this node's disk is slow.
 //!
 //! Session guarantees are implemented in `session`, `session_wait` and `session_tokens`. Registers use
 //! CASPaxos instead of quorum reads and writes: see the `registers` module.
@@ -28,6 +29,7 @@ pub(crate) mod safe_time;
 pub(crate) mod session;
 pub(crate) mod session_tokens;
 mod session_wait;
+mod slow_disk;
 mod staleness;
 mod typed;
 
@@ -56,6 +58,7 @@ use pending::{
 use safe_time::SafeTimes;
 use session::ActiveSession;
 use session_tokens::SessionTokens;
+use slow_disk::SlowDiskRouting;
 use staleness::StalenessChecks;
 pub(crate) use staleness::StalenessCounts;
 use tokio::sync::{Notify, Semaphore};
@@ -85,6 +88,7 @@ pub(crate) struct Coordinator {
     pub(crate) safe_times: SafeTimes,
     pub(crate) hot_keys: Mutex<HotKeys>,
     busy_keys: Arc<BusyKeys>,
+    routing: SlowDiskRouting,
     this: Weak<Self>,
     config: Arc<Config>,
     context: Arc<NodeContext>,
@@ -123,6 +127,7 @@ impl Coordinator {
             replica_handler: ReplicaHandler::new(peers.clone(), topology.clone(), replica.clone()),
             hot_keys: Mutex::new(HotKeys::new(Instant::now())),
             busy_keys: Arc::default(),
+            routing: SlowDiskRouting::default(),
             this: this.clone(),
             pending: Mutex::new(PendingRequests::new(config.limits.memory_budget().replication)),
             import_backlog: Semaphore::new(
@@ -403,6 +408,7 @@ impl Coordinator {
             });
             codec::encode(&delta_write.unwrap_or_else(|| full_write(None)))
         });
+        self.time_replica_writes(others.iter().map(|&(tag, target)| (tag, target.replica)));
         for &tagged_target @ (_, ReplicaTarget { hint_for, .. }) in &others {
             match hint_for {
                 None => self.send_to_replica(replica_request, tagged_target, &to_primaries),
@@ -531,6 +537,9 @@ impl Coordinator {
 impl ResponseHandler for Coordinator {
     fn handle_response(&self, tag: u64, response: Result<PeerResponse, RpcError>) {
         let Some((target, trace)) = self.pending.lock().awaited_target(tag) else { return };
+        if matches!(response, Ok(PeerResponse::Stored)) {
+            self.routing.record_stored(target.replica, tag);
+        }
         let result = match response {
             Ok(PeerResponse::EpochMismatch) => return self.catch_up(tag, target.replica),
             Ok(PeerResponse::NeedFullState) => {

@@ -11,6 +11,7 @@ mod put;
 mod read;
 pub(crate) mod stability;
 mod write;
+pub(crate) mod write_timer;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -129,6 +129,11 @@ impl BusyKeys {
             || self.0.lock().contains_key(&put.location.key)
     }
 
+    /// Returns true if a write of `key` waits for its turn.
+    pub(super) fn has_waiting_writes(&self, key: &StoreKey) -> bool {
+        self.0.lock().get(key).is_some_and(|busy| !busy.writes.is_empty())
+    }
+
     fn hold(self: &Arc<Self>, key: &StoreKey, busy: &mut BusyKey) -> KeyHolder {
         busy.holders += 1;
         KeyHolder { keys: self.clone(), key: key.clone() }

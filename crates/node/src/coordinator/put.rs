@@ -54,6 +54,16 @@ pub(super) struct LocalWrite {
     pub(super) replies: Vec<TypedResult>,
 }
 
+/// The result of forwarding a put to one primary.
+pub(super) enum ForwardOutcome {
+    /// The result for the client.
+    Finished(Result<PutResponse, ErrorResponse>),
+    /// The primary has certainly done nothing, and may have returned an error.
+    NotApplied(Option<ErrorResponse>),
+    /// The primary has done nothing, and this node has just learned a new configuration.
+    NewConfiguration,
+}
+
 /// A put that has passed validation.
 #[derive(Debug)]
 pub(super) struct ValidatedPut {
@@ -108,7 +118,7 @@ fn unreadable_write_error(view: &ClusterView, quorum: &Quorum) -> ErrorResponse 
 
 impl Coordinator {
     /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise. A put that a peer
-    /// has forwarded is never forwarded again.
+    /// has forwarded is forwarded again only by a node with a [slow disk](super::slow_disk).
     pub(crate) fn put(&self, request: PutRequest, responder: Responder) {
         self.route_put(request, responder, true);
     }
@@ -130,6 +140,9 @@ impl Coordinator {
         let is_forwarded = matches!(responder, Responder::Peer { .. });
         let can_coordinate = is_forwarded || is_primary && self.accepts(me, put.request.mutation.is_delete());
         if can_coordinate && self.check_time(&put).is_ok() {
+            if is_primary && self.must_reroute(&view, &put, &responder) {
+                return self.reroute(put, responder);
+            }
             return self.coordinate(view, put, responder);
         }
         let Some(this) = self.this.upgrade() else { return };
@@ -139,16 +152,28 @@ impl Coordinator {
                 return this.coordinate(this.peers.view(), put, responder);
             }
             match this.forward(&put, responder.deadline(), time_error).await {
-                Some(Err(error)) => this.reject_validated(responder, error, put.request.options),
-                Some(Ok(response)) => {
-                    let write = LoggedWrite::relayed(&put.location, response.dot);
-                    this.staleness_checks.record_acknowledgement(write, &[], &responder);
-                    responder.respond_to_put(&this.outcomes, Ok(response));
-                }
+                Some(result) => this.relay(&put, responder, result),
                 None => this.route_put(put.request, responder, false),
             }
         };
         self.context.tasks.spawn(putting.in_current_span());
+    }
+
+    /// Passes the `result` of a forwarded put to its sender.
+    pub(super) fn relay(
+        &self,
+        put: &ValidatedPut,
+        responder: Responder,
+        result: Result<PutResponse, ErrorResponse>,
+    ) {
+        match result {
+            Err(error) => self.reject_validated(responder, error, put.request.options),
+            Ok(response) => {
+                let write = LoggedWrite::relayed(&put.location, response.dot);
+                self.staleness_checks.record_acknowledgement(write, &[], &responder);
+                responder.respond_to_put(&self.outcomes, Ok(response));
+            }
+        }
     }
 
     /// Runs a put on this node.
@@ -305,17 +330,16 @@ impl Coordinator {
         deadline: Deadline,
         mut last_error: Option<ErrorResponse>,
     ) -> Option<Result<PutResponse, ErrorResponse>> {
-        let Self { peers, topology, .. } = self;
-        let scope = put.scope();
-        let ValidatedPut { request: put, location, .. } = put;
+        let peers = &self.peers;
+        let ValidatedPut { request, location, .. } = put;
         let view = peers.view();
         let zone = self.zone(&view);
-        let is_local = put.options.consistency.is_local() && view.configuration.uses_zones();
+        let is_local = request.options.consistency.is_local() && view.configuration.uses_zones();
         let mut primaries = peers.primaries_by_responsiveness(&view, location.group, zone);
         primaries.retain(|&primary| !is_local || view.configuration.zone_of(primary) == zone);
         let mut primaries = VecDeque::from(primaries);
         while let Some(primary) = primaries.pop_front() {
-            if primary == peers.me || !self.accepts(primary, put.mutation.is_delete()) {
+            if primary == peers.me || !self.accepts(primary, request.mutation.is_delete()) {
                 continue;
             }
             let next_attempt = Instant::now() + RESEND_PAUSE;
@@ -327,42 +351,56 @@ impl Coordinator {
                 }
                 continue;
             }
-            if let Err(error) = self.context.stalls.check(scope, deadline.arrived_at) {
-                return Some(Err(error));
-            }
-            let options = RequestOptions { timeout_ms: deadline.remaining_ms(), ..put.options };
-            let forwarded = PutRequest { options, ..put.clone() };
-            let response =
-                topology.replica_rpc().forward_put(primary, view.epoch_tag(location.group), forwarded);
-            match timeout_at(deadline.end(), peers.ping_if_overdue(location.group, response)).await {
-                // With the little time that is left, another attempt would probably end with an unknown outcome.
-                Ok(Ok(Err(error)))
-                    if error.code == ErrorCode::Overloaded
-                        && Instant::now() > deadline.latest_start_under_load() =>
-                {
-                    return Some(Err(error));
-                }
-                Ok(Ok(Err(error))) if error.code.is_unavailable() => last_error = Some(error),
-                Ok(Ok(outcome)) => return Some(outcome),
-                Ok(Err(RpcError::EpochMismatch))
-                    if peers.view().epoch_tag(location.group) != view.epoch_tag(location.group) =>
-                {
-                    return None;
-                }
-                Ok(Err(RpcError::NoSpace(_) | RpcError::EpochMismatch)) => {}
-                Ok(Err(error)) if error.is_not_sent() => {
-                    tracing::debug!(%error, "failed to forward the write; trying the next primary")
-                }
-                Ok(Err(error)) => return Some(Err(ErrorResponse::unknown(error.to_string()))),
-                Err(_elapsed) => {
-                    return Some(Err(ErrorResponse::unknown(format!(
-                        "the write was forwarded to {}, which did not respond in time",
-                        view.name(primary)
-                    ))));
-                }
+            match self.forward_to(primary, &view, put, deadline).await {
+                ForwardOutcome::Finished(result) => return Some(result),
+                ForwardOutcome::NotApplied(error) => last_error = error.or(last_error),
+                ForwardOutcome::NewConfiguration => return None,
             }
         }
         Some(Err(last_error.unwrap_or_else(|| self.no_primary_error(&view, location, is_local))))
+    }
+
+    /// Sends `put` to `primary`, unless the stall rule forbids that.
+    pub(super) async fn forward_to(
+        &self,
+        primary: NodeId,
+        view: &ClusterView,
+        put: &ValidatedPut,
+        deadline: Deadline,
+    ) -> ForwardOutcome {
+        use ForwardOutcome::{Finished, NewConfiguration, NotApplied};
+        let Self { peers, topology, .. } = self;
+        if let Err(error) = self.context.stalls.check(put.scope(), deadline.arrived_at) {
+            return Finished(Err(error));
+        }
+        let group = put.location.group;
+        let options = RequestOptions { timeout_ms: deadline.remaining_ms(), ..put.request.options };
+        let forwarded = PutRequest { options, ..put.request.clone() };
+        let response = topology.replica_rpc().forward_put(primary, view.epoch_tag(group), forwarded);
+        match timeout_at(deadline.end(), peers.ping_if_overdue(group, response)).await {
+            // With the little time that is left, another attempt would probably end with an unknown outcome.
+            Ok(Ok(Err(error)))
+                if error.code == ErrorCode::Overloaded
+                    && Instant::now() > deadline.latest_start_under_load() =>
+            {
+                Finished(Err(error))
+            }
+            Ok(Ok(Err(error))) if error.code.is_unavailable() => NotApplied(Some(error)),
+            Ok(Ok(result)) => Finished(result),
+            Ok(Err(RpcError::EpochMismatch)) if peers.view().epoch_tag(group) != view.epoch_tag(group) => {
+                NewConfiguration
+            }
+            Ok(Err(RpcError::NoSpace(_) | RpcError::EpochMismatch)) => NotApplied(None),
+            Ok(Err(error)) if error.is_not_sent() => {
+                tracing::debug!(%error, "failed to forward the write; trying the next primary");
+                NotApplied(None)
+            }
+            Ok(Err(error)) => Finished(Err(ErrorResponse::unknown(error.to_string()))),
+            Err(_elapsed) => Finished(Err(ErrorResponse::unknown(format!(
+                "the write was forwarded to {}, which did not respond in time",
+                view.name(primary)
+            )))),
+        }
     }
 
     /// Builds the error for a put that could not be forwarded to any primary, or to any in this node's zone.
@@ -405,7 +443,7 @@ impl Coordinator {
     }
 
     /// Like [`accepts_writes`](Self::accepts_writes), for a write that may be a delete. A full disk still takes deletes.
-    fn accepts(&self, node: NodeId, is_delete: bool) -> bool {
+    pub(super) fn accepts(&self, node: NodeId, is_delete: bool) -> bool {
         if node == self.peers.me {
             return self.replica.admit(is_delete).is_ok();
         }

@@ -344,7 +344,7 @@ impl PaxosDriver {
         }
         let vote = || self.acceptor.handle_request(key, request, self.context.cluster_time.now_ms());
         match self.topology.as_acceptor(key.group(), epoch_tag, vote) {
-            Ok((acceptor, Ok((response, commit)))) => self.replica.on_durable(commit, move |durable| {
+            Ok((acceptor, Ok((response, commit)))) => self.replica.on_vote_durable(commit, move |durable| {
                 on_response(match durable {
                     Ok(()) => PeerResponse::Register { acceptor, response },
                     Err(error) => PeerResponse::Failed(error.to_string()),

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::Replica;
+use super::write_timer::WriteTimer;
 
 /// The interval at which a waiting write checks whether the disk has stalled.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,12 +30,20 @@ pub(crate) enum DurabilityError {
 /// A callback that is told that a write is durable, or why it failed.
 type CommitCallback = Box<dyn FnOnce(Result<(), DurabilityError>) + Send>;
 
+struct QueuedCommit {
+    commit: Commit,
+    callback: CommitCallback,
+    /// Whether the write timer runs for this commit.
+    is_timed: bool,
+}
+
 /// The pending commits, each with its callback.
 #[derive(Default)]
 pub(super) struct CommitQueue {
     /// `None` once the node has stopped.
-    waiting: Mutex<Option<VecDeque<(Commit, CommitCallback)>>>,
+    waiting: Mutex<Option<VecDeque<QueuedCommit>>>,
     not_empty: Notify,
+    write_timer: Mutex<WriteTimer>,
 }
 
 impl fmt::Debug for CommitQueue {
@@ -46,11 +55,21 @@ impl fmt::Debug for CommitQueue {
 
 impl CommitQueue {
     pub(super) fn new() -> Self {
-        Self { waiting: Mutex::new(Some(VecDeque::new())), not_empty: Notify::new() }
+        Self {
+            waiting: Mutex::new(Some(VecDeque::new())),
+            not_empty: Notify::new(),
+            write_timer: Mutex::default(),
+        }
     }
 
-    fn next(&self) -> Option<(Commit, CommitCallback)> {
+    fn next(&self) -> Option<QueuedCommit> {
         self.waiting.lock().as_mut()?.pop_front()
+    }
+
+    fn record_end(&self, is_timed: bool) {
+        if is_timed {
+            self.write_timer.lock().stop(None, Duration::ZERO);
+        }
     }
 }
 
@@ -62,14 +81,39 @@ impl Replica {
         commit: Commit,
         callback: impl FnOnce(Result<(), DurabilityError>) + Send + 'static,
     ) {
+        let is_timed = self.commit_queue.write_timer.lock().start(None);
+        self.enqueue(commit, is_timed, callback);
+    }
+
+    /// Like [`Self::on_durable`], for a vote. A vote is synced under every setting, so its time says nothing about other writes.
+    pub(crate) fn on_vote_durable(
+        &self,
+        commit: Commit,
+        callback: impl FnOnce(Result<(), DurabilityError>) + Send + 'static,
+    ) {
+        self.enqueue(commit, false, callback);
+    }
+
+    /// Returns the typical time in which the latest writes have become durable.
+    pub(crate) fn write_time(&self) -> Option<Duration> {
+        self.commit_queue.write_timer.lock().median()
+    }
+
+    fn enqueue(
+        &self,
+        commit: Commit,
+        is_timed: bool,
+        callback: impl FnOnce(Result<(), DurabilityError>) + Send + 'static,
+    ) {
         if let Some(outcome) = commit.outcome() {
+            self.commit_queue.record_end(is_timed);
             return callback(outcome.map_err(DurabilityError::from));
         }
         if let Some(waiting) = &mut *self.commit_queue.waiting.lock() {
             if waiting.is_empty() {
                 self.commit_queue.not_empty.notify_one();
             }
-            waiting.push_back((commit, Box::new(callback)));
+            waiting.push_back(QueuedCommit { commit, callback: Box::new(callback), is_timed });
         }
     }
 
@@ -78,11 +122,13 @@ impl Replica {
         let queue = &self.commit_queue;
         let watching = async {
             loop {
-                let Some((commit, callback)) = queue.next() else {
+                let Some(QueuedCommit { commit, callback, is_timed }) = queue.next() else {
                     queue.not_empty.notified().await;
                     continue;
                 };
-                callback(self.until_durable(commit).await);
+                let outcome = self.until_durable(commit).await;
+                queue.record_end(is_timed);
+                callback(outcome);
             }
         };
         let never: Option<()> = self.context.run_until_cancelled(watching).await;

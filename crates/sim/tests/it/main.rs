@@ -14,6 +14,7 @@ mod networks;
 mod replication;
 mod rules;
 mod slow_disks;
+mod slow_syncs;
 mod support;
 mod testing;
 mod upgrades;
