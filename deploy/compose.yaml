@@ -1,4 +1,4 @@
-# A four-node cluster. Start it with `docker compose -f deploy/compose.yaml up --detach`.
+# A four-node cluster. Start it with `docker compose -f deploy/compose.yaml up --wait`.
 # The nodes serve the HTTP API and the dashboard at https://localhost:8001 to https://localhost:8004.
 name: chinwag
 
@@ -21,22 +21,41 @@ x-environment: &environment
   CHINWAG_HTTP_CERT: /etc/chinwag/http.crt
   CHINWAG_HTTP_KEY: /etc/chinwag/http.key
 
+# Scripts run in the image's build stage, which has a shell and openssl.
+x-script: &script
+  build: { context: .., target: build }
+  working_dir: /etc/chinwag
+  volumes: ["secret:/etc/chinwag"]
+
 services:
-  # This service creates the cluster secret and a self-signed certificate, unless they exist. It runs in the image's
-  # build stage, which has a shell and openssl.
+  # This service creates the cluster secret and a self-signed certificate, unless they exist. A missing secret means that
+  # this is the first installation, which the file `init.pending` records until the cluster has been created.
   setup:
-    build: { context: .., target: build }
-    working_dir: /etc/chinwag
-    volumes: ["secret:/etc/chinwag"]
+    <<: *script
     command:
       - sh
       - -ec
       - |
-        [ -e cluster.secret ] || /source/target/pgo/chinwag auth secret new --out cluster.secret
+        if [ ! -e cluster.secret ]; then
+          touch init.pending
+          /source/target/pgo/chinwag auth secret new --out cluster.secret
+        fi
         [ -e http.crt ] || openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=chinwag \
           -addext basicConstraints=critical,CA:FALSE \
           -addext subjectAltName=DNS:localhost,IP:127.0.0.1,DNS:a,DNS:b,DNS:c,DNS:d -keyout http.key -out http.crt
         chown -R 65532:65532 .
+  # This service creates the cluster once. Nodes that later start with empty volumes wait, and form no second cluster.
+  init:
+    <<: *script
+    depends_on: [a, b, c]
+    command:
+      - sh
+      - -ec
+      - |
+        [ -e init.pending ] || exit 0
+        /source/target/pgo/chinwag cluster init --connect a
+        rm init.pending
+        sync .
   a:
     <<: *node
     environment: { <<: *environment, CHINWAG_NAME: a, CHINWAG_ADVERTISE: a }
@@ -54,6 +73,9 @@ services:
     volumes: ["member-c:/data", "secret:/etc/chinwag:ro"]
   d:
     <<: *node
+    # Because of this dependency, `up` waits for `init`, and reports its failure.
+    depends_on:
+      init: { condition: service_completed_successfully }
     environment: { <<: *environment, CHINWAG_NAME: d, CHINWAG_ADVERTISE: d }
     ports: ["127.0.0.1:8004:8443"]
     volumes: ["member-d:/data", "secret:/etc/chinwag:ro"]

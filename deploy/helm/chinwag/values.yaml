@@ -2,6 +2,8 @@
 replicas: 4
 # The default number of copies of each key. It cannot change after the installation.
 replicationFactor: 3
+# Whether the first installation creates the cluster. With `helm template` or Argo CD, set this to false afterwards.
+createCluster: true
 
 image:
   repository: chinwag
@@ -10,7 +12,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Further node settings, by the names of their flags. Example: { durability: fsync, log: debug }
+# Further node settings, by the names of their flags. Example: { repair-bandwidth: 100MiB, log: debug }
 settings:
   log-format: json
 

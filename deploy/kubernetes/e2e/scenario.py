@@ -3,11 +3,13 @@
 
 After each step, the cluster must become healthy by itself, every acknowledged put must be readable, every
 deleted key must be absent, and no container may have failed. E2E_RATE limits the writes per second.
+The last steps check that only a first installation creates a cluster. The old chart comes from the Git history.
 """
 
 import base64
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -17,7 +19,9 @@ from pathlib import Path
 
 from workload import Service, Workload
 
-CHART = Path(__file__).resolve().parents[2] / "helm/chinwag"
+ROOT = Path(__file__).resolve().parents[3]
+CHART = ROOT / "deploy/helm/chinwag"
+NODES = "--selector app.kubernetes.io/name=chinwag"
 STATE = Path(os.environ["KUBECONFIG"]).parent
 TIMEOUT_SECONDS = 280  # A node stops anyway after 300 s, which would hide a blocked shutdown.
 SMALL_PODS = "resources.requests.cpu=10m,resources.limits.memory=384Mi"
@@ -38,8 +42,34 @@ def chinwag(command, stdin=b""):
     return run(f"kubectl exec --stdin chinwag-0 -- chinwag {command}", stdin=stdin)
 
 
-def helm(values):
-    run(f"helm upgrade --install --reuse-values --set {values} chinwag", CHART)
+def helm(values, flags="", chart=CHART):
+    run(f"helm upgrade --install --reset-then-reuse-values --set {values} {flags} chinwag", chart)
+
+
+def previous_chart():
+    script = (ROOT / "tests/scripts/upgrade/run.py").read_text()
+    [commit] = re.findall(r'^PREVIOUS_RELEASE = "(\w+)"', script, re.MULTILINE)
+    run("tar --extract", stdin=run("git -C", ROOT, "archive", commit, "deploy/helm"))
+    return STATE / CHART.relative_to(ROOT)
+
+
+def jobs():
+    """Returns the name and the identity of each Job, so that a Job that was created again is a new one."""
+    return {(job["metadata"]["name"], job["metadata"]["uid"]) for job in get("jobs")["items"]}
+
+
+@contextmanager
+def creates_no_cluster(title, pod):
+    """Checks that the block starts no Job, and that the node in `pod` then runs, but waits for a cluster."""
+    before = jobs()
+    yield
+    eventually(lambda: run(f"kubectl exec {pod} -- chinwag cluster members"))
+    assert jobs() == before, f"{title} has started a Job: {jobs() - before}"
+    readiness = subprocess.run(
+        f"kubectl exec {pod} -- chinwag cluster status --ready".split(), capture_output=True
+    )
+    assert readiness.returncode, f"{pod} is ready after {title}"
+    print(f"{title} creates no cluster", flush=True)
 
 
 def watch(path, handle):
@@ -91,7 +121,7 @@ def cluster_status():
 
 def check_healthy(replicas):
     """Checks that Kubernetes and chinwag agree on `replicas` stable nodes, and returns the cluster's status."""
-    stateful_set, *pods = get("statefulsets,pods")["items"]
+    stateful_set, *pods = get(f"statefulsets,pods {NODES}")["items"]
     rollout = stateful_set["status"]
     assert rollout.get("observedGeneration") == stateful_set["metadata"]["generation"], rollout
     assert rollout.get("readyReplicas") == rollout.get("updatedReplicas") == len(pods) == replicas, rollout
@@ -118,7 +148,7 @@ class Scenario:
     def __init__(self):
         self.crashes = set()
         watch("/api/v1/pods?watch=1&resourceVersion=0", self.record_crashes)
-        helm(f"{SMALL_PODS},image.tag=old")
+        helm(f"{SMALL_PODS},image.tag=old", chart=previous_chart())
         eventually(lambda: check_healthy(4))
         token = chinwag("auth credential create workload --role read-write").decode().strip()
         service = connect("chinwag-http", 8443, token)
@@ -159,7 +189,9 @@ class Scenario:
         with self.step("write to the old version", 4):
             pass
         with self.step("rolling upgrade", 4):
+            before = jobs()
             helm("image.tag=new")
+            assert jobs() == before, "the upgrade has started a Job"
         with self.step("raise the cluster version", 4):
             chinwag("cluster upgrade")
 
@@ -195,11 +227,16 @@ class Scenario:
         self.workload.stopping.set()
         self.workload.join()
         run("helm uninstall chinwag")
-        run("kubectl delete persistentvolumeclaims,secrets --all")
+        run("kubectl delete persistentvolumeclaims,secrets,jobs --all")
 
         create_node_certificate()
         features = "zones.enabled=true,resp.enabled=true,tls.existingSecret=node-tls"
-        helm(f"{SMALL_PODS},image.tag=new,replicas=3,{features}")
+        self.values = f"{SMALL_PODS},image.tag=new,replicas=3,{features}"
+        # The first installation fails, and leaves its Job and its volumes behind.
+        helm(f"{self.values},image.tag=missing,image.pullPolicy=Never")
+        eventually(lambda: run("kubectl get persistentvolumeclaim data-chinwag-0"))
+        run("helm uninstall chinwag")
+        helm(self.values, "--wait --wait-for-jobs")
         status = eventually(lambda: check_healthy(3))
         assert all(
             member["zone"] == "east" and not member["usage"]["keys"] for member in status["members"]
@@ -213,6 +250,33 @@ class Scenario:
             assert (reply := redis.recv(1024)) == b"+OK\r\n", reply
         assert not self.crashes, f"containers failed: {self.crashes}"
         print(f"back up, reinstall and restore: {len(expected)} keys verified")
+
+    def lose_all_volumes(self):
+        with creates_no_cluster("a restart with empty volumes", "chinwag-0"):
+            run(f"kubectl delete persistentvolumeclaims,pods {NODES}")
+        with creates_no_cluster("helm upgrade", "chinwag-0"):
+            helm("replicas=4")
+        with creates_no_cluster("helm rollback", "chinwag-0"):
+            run("helm rollback chinwag 1")
+        with creates_no_cluster("a second helm install", "chinwag-0"):
+            run("helm uninstall --cascade foreground --wait chinwag")
+            helm(self.values)
+        chinwag("cluster init")
+        eventually(lambda: check_healthy(3))
+        run("helm uninstall --cascade foreground --wait chinwag")
+
+    def apply_rendered_chart(self):
+        def apply(values):
+            values += f",{SMALL_PODS},image.tag=new,replicationFactor=1,clusterSecret.existingSecret=chinwag"
+            run("kubectl apply --filename -", stdin=run(f"helm template plain --set {values}", CHART))
+
+        apply("replicas=1")
+        run("kubectl wait --for condition=Complete --timeout 4m job/plain-chinwag-init-1")
+        run("kubectl rollout status statefulset/plain-chinwag")
+        with creates_no_cluster("a second helm template | kubectl apply", "plain-chinwag-0"):
+            run("kubectl delete persistentvolumeclaim/data-plain-chinwag-0 pod/plain-chinwag-0")
+            apply("replicas=2")
+        assert not self.crashes, f"containers failed: {self.crashes}"
 
 
 def abort(failure):
@@ -229,8 +293,10 @@ def main():
         scenario.scale()
         scenario.delete_pods()
         scenario.back_up_and_restore()
+        scenario.lose_all_volumes()
+        scenario.apply_rendered_chart()
     except Exception:
-        for command in ["get pods", "logs --selector app.kubernetes.io/name=chinwag --prefix --tail 10"]:
+        for command in ["get pods,jobs", "logs --selector app.kubernetes.io/instance --prefix --tail 10"]:
             print(f"\n{run(f'kubectl {command}', check=False).decode()}", file=sys.stderr)
         raise
 

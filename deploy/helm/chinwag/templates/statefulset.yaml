@@ -10,7 +10,7 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.replicas }}
-  # The cluster forms only when most seed nodes run. Rolling updates still replace one pod at a time.
+  # No pod is ready before the cluster is created, which needs all seed nodes. Rolling updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -25,14 +25,10 @@ spec:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       serviceAccountName: {{ $name }}
-      # Service links would define further variables that begin with CHINWAG_.
-      enableServiceLinks: false
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
-      securityContext: {{ toJson .Values.podSecurityContext }}
-      {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "affinity" "tolerations" "priorityClassName" }}
-      {{- if $value }}
-      {{ $key }}: {{ toJson $value }}
-      {{- end }}
+      {{- include "chinwag.podSettings" . | nindent 6 }}
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
       {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -51,8 +47,7 @@ spec:
         {{- end }}
       containers:
         - name: chinwag
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "chinwag.containerSettings" . | nindent 10 }}
           args:
             - node
             - --config=/etc/chinwag/settings/node.toml
@@ -71,7 +66,7 @@ spec:
             - { name: CHINWAG_LISTEN, value: "[::]:7001" }
             - { name: CHINWAG_GOSSIP_LISTEN, value: "[::]:7101" }
             - { name: CHINWAG_SEED_NODE, value: {{ include "chinwag.seeds" . | quote }} }
-            - { name: CHINWAG_SECRET, value: /etc/chinwag/secret/cluster.secret }
+            {{- include "chinwag.credentialVariables" . | nindent 12 }}
             - { name: CHINWAG_DATA, value: /data/member }
             - { name: CHINWAG_N, value: {{ quote .Values.replicationFactor }} }
             - { name: CHINWAG_MEMORY, value: {{ include "chinwag.memory" . }} }
@@ -80,12 +75,6 @@ spec:
             - { name: CHINWAG_HTTP_KEY, value: /etc/chinwag/http/tls.key }
             {{- if .Values.resp.enabled }}
             - { name: CHINWAG_RESP, value: "[::]:6379" }
-            {{- end }}
-            {{- /* In the mode `accept`, commands must still use the cluster secret to verify the node. */}}
-            {{- if and .Values.tls.existingSecret (ne .Values.tls.mode "accept") }}
-            - { name: CHINWAG_TLS_CA, value: /etc/chinwag/tls/ca.crt }
-            - { name: CHINWAG_TLS_CERT, value: /etc/chinwag/tls/tls.crt }
-            - { name: CHINWAG_TLS_KEY, value: /etc/chinwag/tls/tls.key }
             {{- end }}
             {{- if .Values.zones.enabled }}
             - { name: CHINWAG_ZONE_LABEL, value: {{ quote .Values.zones.label }} }
@@ -114,29 +103,17 @@ spec:
             periodSeconds: 3
             timeoutSeconds: 3
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: settings, mountPath: /etc/chinwag/settings }
-            - { name: secret, mountPath: /etc/chinwag/secret }
             - { name: http, mountPath: /etc/chinwag/http }
-            {{- if .Values.tls.existingSecret }}
-            - { name: tls, mountPath: /etc/chinwag/tls }
-            {{- end }}
+            {{- include "chinwag.credentialMounts" . | nindent 12 }}
       volumes:
         - name: settings
           configMap: { name: {{ $name }} }
-        - name: secret
-          secret: { secretName: {{ .Values.clusterSecret.existingSecret | default $name }}, defaultMode: 0440 }
         - name: http
           secret: { secretName: {{ include "chinwag.httpSecret" . }}, defaultMode: 0440 }
-        {{- with .Values.tls.existingSecret }}
-        - name: tls
-          secret: { secretName: {{ . }}, defaultMode: 0440 }
-        {{- end }}
+        {{- include "chinwag.credentialVolumes" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
