@@ -49,6 +49,7 @@ train() {
   # Debian's curl 7.88 can reuse an HTTP/2 connection only over TLS.
   openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -out "$work/cert" -keyout "$work/key" 2>/dev/null
   start c --seed-node "$CHINWAG_CONNECT" --http-cert "$work/cert" --http-key "$work/key"
+  "$chinwag" cluster init
   "$chinwag" cluster status --wait
   "$chinwag" cluster bench --duration 12s
   "$chinwag" cluster bench --duration 4s --clients 1

@@ -25,7 +25,8 @@ mkfifo announcement
 chinwag node --name a --n 1 --listen 127.0.0.1:0 --http 127.0.0.1:0 --log warn >announcement &
 exec 3<announcement
 read -r line <&3
-read -r _quic _gossip http < <(grep -oE '127\.0\.0\.1:[0-9]+' <<<"$line" | xargs)
+read -r quic _gossip http < <(grep -oE '127\.0\.0\.1:[0-9]+' <<<"$line" | xargs)
+chinwag cluster init --connect "$quic"
 
 cart='writes: 2.merged cart: eggs, tea.siblings after the merge: 1$'
 expect "$cart" python3 "$root/examples/shopping_cart.py" "http://$http"

@@ -15,7 +15,7 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 200)]
     kills: usize,
     /// Durability setting of the nodes; see `chinwag node --help`
-    #[arg(long, default_value = "buffered")]
+    #[arg(long, default_value = "fsync")]
     durability: String,
     /// Number of nodes: 1 or 3
     #[arg(long, default_value_t = 1)]

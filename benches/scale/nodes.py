@@ -173,7 +173,9 @@ class ScaleCluster(local_cluster.Cluster):
         # The most memory that any killed node has used, in MiB.
         self.killed_peak_mib = 0.0
         for index in range(size):
-            self.add(f"n{index}")
+            node = self.add(f"n{index}")
+            if index == 0:
+                self.create(node.address)
         self.wait_until_stable()
         self.command(f"bucket create lww --kind lww --db {LWW}")
         self.command("bucket create typed --kind typed --db 0")

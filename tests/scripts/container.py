@@ -56,8 +56,7 @@ class Container:
             if is_version_2:
                 (self.cgroup / "cgroup.subtree_control").write_text("+memory")
             self.cgroup = self.create_cgroup(self.cgroup / "child")
-        command = [self.binary, "auth", "secret", "new", "--out", "cluster.secret"]
-        subprocess.run(command, cwd=self.directory, check=True, capture_output=True)
+        self.run("auth secret new --out cluster.secret")
 
     def create_cgroup(self, path: Path) -> Path:
         path.mkdir()
@@ -79,10 +78,14 @@ class Container:
         self.cleanup.enter_context(self.node)
         self.cleanup.callback(self.node.kill)
         assert self.node.stdout is not None
-        address = re.search(r"http://([\d.:]+)", self.node.stdout.readline())
-        if address:
-            self.connection = http.client.HTTPConnection(address[1], timeout=60)
-        return address is not None
+        addresses = re.search(r"listens on ([\d.:]+).*http://([\d.:]+)", self.node.stdout.readline())
+        if addresses:
+            self.run(f"cluster init --connect {addresses[1]}")
+            self.connection = http.client.HTTPConnection(addresses[2], timeout=60)
+        return addresses is not None
+
+    def run(self, arguments: str) -> None:
+        subprocess.run([self.binary, *arguments.split()], cwd=self.directory, check=True, capture_output=True)
 
     def log(self) -> str:
         return (self.directory / "log").read_text()

@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -15,19 +14,13 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from local_cluster import Cluster
+from local_cluster import Cluster, free_address
 from networks import Failure, expect, wait_until
 
 ALL = (0, 1, 2)
 GUIDE = Path(__file__).parents[2] / "docs/how-to/backup.md"
 # The exit code of a node that the cluster has refused.
 REFUSED = 2
-
-
-def free_address() -> str:
-    with socket.socket(type=socket.SOCK_DGRAM) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 class Production(Cluster):

@@ -1,15 +1,31 @@
-"""Starts real nodes for the scripts in this folder and in benches/. Measuring CPU time and memory needs Linux."""
+"""Starts real nodes for the scripts here and in benches/. Measuring CPU time and memory needs Linux."""
 
 import os
 import re
+import socket
 import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
+from typing import NoReturn
 
 MEMORY_LIMIT_MIB = 512
+
+
+def free_address(kind: socket.SocketKind = socket.SOCK_DGRAM) -> str:
+    """Returns an unused address, for a node that must keep its address when it restarts."""
+    with socket.socket(type=kind) as probe:
+        probe.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+@cache
+def has_init(binary: Path) -> bool:
+    """Returns whether a build has `cluster init`. Up to 0.5.0, nodes create a cluster by themselves."""
+    return subprocess.run([binary, "cluster", "init", "--help"], capture_output=True).returncode == 0
 
 
 class Cluster:
@@ -26,12 +42,20 @@ class Cluster:
         self.run("auth secret new --out cluster.secret")
         for index in range(size):
             self.start_node(f"--name n{index} --n {size} {node_flags}")
+            if index == 0:
+                self.create(self.addresses[0])
         if size > 1:
             self.run(f"cluster status --connect {self.addresses[-1]} --wait")
+
+    def create(self, address: str) -> None:
+        """Creates the cluster at a new node."""
+        if has_init(self.binary):
+            self.run(f"cluster init --connect {address}")
 
     def start_node(self, flags: str) -> None:
         seed = f"--seed-node {self.addresses[0]}" if self.addresses else ""
         node = self.spawn(f"node {flags} {seed} --listen 127.0.0.1:0 --memory {MEMORY_LIMIT_MIB}MiB")
+        assert node.stdout
         self.announcements.append(node.stdout.readline())
         address = re.search(r"127\.0\.0\.1:\d+", self.announcements[-1])
         if address is None:
@@ -44,7 +68,7 @@ class Cluster:
         """Starts a command, which is killed together with the cluster."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("CHINWAG_")}
         environment.update(variables)
-        command = [self.binary, *arguments.split()]
+        command = [str(self.binary), *arguments.split()]
         with open(Path(self.directory, "stderr"), "ab") as stderr:
             process = subprocess.Popen(
                 command, cwd=self.directory, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True
@@ -60,16 +84,18 @@ class Cluster:
         """Waits for a command to succeed, and returns its output."""
         output, _ = process.communicate()
         if process.returncode not in allowed_exits:
-            self.fail(f"`{process.args[1]}` exited with {process.returncode}")
+            self.fail(f"{process.args!r} exited with {process.returncode}")
         return output
 
-    def fail(self, message: str) -> None:
+    def fail(self, message: str) -> NoReturn:
         sys.exit(f"{self.binary}: {message}\n{Path(self.directory, 'stderr').read_text()}")
 
     def operations(self) -> int:
         """Returns the number of gets and puts that the nodes have coordinated."""
         metrics = "".join(self.run(f"cluster metrics --connect {address}") for address in self.addresses)
-        return sum(map(int, re.findall(r'^chinwag_requests_total.*"(?:get|put)".* (\d+)$', metrics, re.MULTILINE)))
+        return sum(
+            map(int, re.findall(r'^chinwag_requests_total.*"(?:get|put)".* (\d+)$', metrics, re.MULTILINE))
+        )
 
     def cpu_seconds(self) -> float:
         # utime and stime in proc_pid_stat(5), counted from the end of the command's name.

@@ -21,6 +21,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from local_cluster import has_init
+
 MACHINES = {name: f"10.9.0.{number}" for number, name in enumerate("abcxyzdefgh", 1)}
 LISTEN = "--listen 0.0.0.0:7001 --gossip-listen 0.0.0.0:7101"
 VALUES, VALUE_BYTES = 10, 1_000_000
@@ -127,7 +129,13 @@ class Network(ExitStack):
     def start_cluster(self, machines: str = "abc", names: str = "abc", flags: str = "") -> None:
         for machine, name in zip(machines, names, strict=True):
             self.start(machine, machines, name, flags=flags)
+        self.create_cluster(machines[0], self.binary)
         self.wait_until_healthy(machines[0])
+
+    def create_cluster(self, machine: str, binary: Path) -> None:
+        """Creates the cluster at the new node on `machine`, which runs `binary`."""
+        if has_init(binary):
+            self.shell(machine, f"{binary} cluster init")
 
     def wait_until_healthy(self, machine: str) -> None:
         def is_healthy() -> bool:

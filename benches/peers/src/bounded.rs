@@ -20,7 +20,8 @@ const GUARANTEES: [(&str, &str); 3] = [
 ];
 
 pub async fn run(table: ComparisonTable, keys: usize) -> Result<()> {
-    let [bounded, quorum] = [Cluster::chinwag().await?, Cluster::chinwag().await?];
+    // Valkey does not sync its writes either.
+    let [bounded, quorum] = [Cluster::chinwag_buffered().await?, Cluster::chinwag_buffered().await?];
     let valkey = Cluster::valkey().await?;
     for reads in [95, 100] {
         println!("64 in flight, {reads} % gets, {keys} keys of 100 bytes");

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -79,16 +79,16 @@ impl Cluster {
         Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag(&[]).await
     }
 
-    /// Starts nodes of another build of chinwag.
+    /// Starts nodes of another build of chinwag. They sync each write, which is not the default up to 0.5.0.
     pub async fn chinwag_of(program: &Path) -> Result<Self> {
         let mut cluster = Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?;
         cluster.program = program.into();
-        cluster.start_chinwag(&[]).await
+        cluster.start_chinwag(&["--durability", "fsync"]).await
     }
 
-    /// Starts chinwag nodes that sync each write to disk before they acknowledge it, as etcd does.
-    pub async fn chinwag_with_fsync() -> Result<Self> {
-        Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag(&["--durability", "fsync"]).await
+    /// Starts chinwag nodes that acknowledge a write without syncing it, as Valkey does.
+    pub async fn chinwag_buffered() -> Result<Self> {
+        Self::new(TargetKind::Chinwag, CLUSTER_SIZE)?.start_chinwag(&["--durability", "buffered"]).await
     }
 
     pub async fn start_chinwag(self, flags: &[&str]) -> Result<Self> {
@@ -116,6 +116,7 @@ impl Cluster {
             }
             cluster.start(&mut command)?;
         }
+        cluster.create(first)?;
         for &address in &cluster.addresses {
             cluster
                 .wait_until(async || {
@@ -137,6 +138,21 @@ impl Cluster {
                 .await?;
         }
         Ok(cluster)
+    }
+
+    /// Creates the cluster at a new node. Builds up to 0.5.0 lack the command, and need none.
+    fn create(&self, node: SocketAddr) -> Result<()> {
+        let init = |flag: String| {
+            Command::new(&self.program)
+                .args(["cluster", "init", &flag, "--secret"])
+                .arg(self.secret())
+                .output()
+        };
+        if init("--help".to_owned())?.status.success() {
+            let Output { status, stderr, .. } = init(format!("--connect={node}"))?;
+            ensure!(status.success(), "failed to create the cluster: {}", String::from_utf8_lossy(&stderr));
+        }
+        Ok(())
     }
 
     /// Returns the cluster with its access protocol changed to `kind`.

@@ -1,6 +1,6 @@
 //! Compares chinwag with etcd and Valkey on one machine.
 //!
-//! Three chinwag nodes, three etcd members, and Valkey with two replicas take turns under the same workload.
+//! Three chinwag nodes and three etcd members, or Valkey with two replicas, take turns under the same workload.
 //! The medians are printed with their ratios. Run from the repository's root, with `etcd` and `valkey-server`
 //! on the PATH:
 //!
@@ -8,11 +8,11 @@
 //! deploy/build.sh && cargo run --release --manifest-path benches/peers/Cargo.toml
 //! ```
 //!
-//! chinwag reads and writes at quorum with `buffered` durability, and each put carries the last context seen
-//! for its key. etcd reads linearizably and fsyncs its writes. Valkey reads from its primary; a put is `SET`
-//! followed by `WAIT 1`. The load is closed-loop, with uniformly distributed keys.
+//! chinwag reads and writes at quorum with its default settings, and each put carries the last context seen
+//! for its key. etcd reads linearizably, and both sync their writes. Valkey reads from its primary; a put is
+//! `SET` followed by `WAIT 1`. The load is closed-loop, with uniformly distributed keys.
 //!
-//! `-- --fsync` compares chinwag with etcd at equal durability: each node syncs a write before it acknowledges it.
+//! `-- --buffered` adds Valkey, at equal durability: neither Valkey nor chinwag syncs a write, but etcd still does.
 //! `-- --registers` compares linearizable registers with etcd; both fsync every write on a majority. `--
 //! --http` compares the HTTP gateway with QUIC at the same number of connections, and with etcd's gateway.
 //! `-- --bounded` compares gets that have a maximum staleness with strict quorum reads and with Valkey.
@@ -51,9 +51,9 @@ struct Arguments {
     /// Number of keys [default: 4000; 10000 with --registers; 1000000 with --strain keys]
     #[arg(long)]
     keys: Option<usize>,
-    /// Compare nodes that sync each write to disk with etcd
+    /// Compare nodes that do not sync their writes with Valkey and etcd
     #[arg(long, conflicts_with_all = ["registers", "http", "bounded", "strain"])]
-    fsync: bool,
+    buffered: bool,
     /// Compare chinwag's linearizable registers with etcd
     #[arg(long)]
     registers: bool,
@@ -64,7 +64,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["registers", "http", "strain"])]
     bounded: bool,
     /// Compare with this other build of chinwag, with 1 and with 64 requests in flight
-    #[arg(long, value_name = "BINARY", conflicts_with_all = ["fsync", "registers", "http", "bounded", "strain"])]
+    #[arg(long, value_name = "BINARY", conflicts_with_all = ["buffered", "registers", "http", "bounded", "strain"])]
     baseline: Option<PathBuf>,
     /// Run these stress tests, which compare chinwag under overload or a fault with normal operation
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["registers", "http"])]
@@ -73,7 +73,7 @@ struct Arguments {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let Arguments { rounds, seconds, keys, fsync, registers, http, bounded, baseline, strain } =
+    let Arguments { rounds, seconds, keys, buffered, registers, http, bounded, baseline, strain } =
         Arguments::parse();
     let table = ComparisonTable::begin(rounds, Duration::from_secs(seconds));
     if !strain.is_empty() {
@@ -104,15 +104,18 @@ async fn main() -> Result<()> {
     } else {
         let keys = keys.unwrap_or(4_000);
         let mut cases = Vec::from([1, 64, 256].map(|sessions| case(sessions, keys, 50, 100)));
-        if fsync {
-            (vec![Cluster::chinwag_with_fsync().await?, Cluster::etcd().await?], cases)
-        } else {
+        if buffered {
             // Valkey always has one connection per session, whereas chinwag's sessions otherwise share three
             // clients.
             cases.push(LoadCase { clients: Some(256), ..case(256, keys, 50, 100) });
             // Use fewer keys with large values, which would otherwise fill the memory.
             cases.extend([case(64, keys, 100, 100), case(16, keys.min(500), 100, 64 << 10)]);
-            (vec![Cluster::chinwag().await?, Cluster::etcd().await?, Cluster::valkey().await?], cases)
+            (
+                vec![Cluster::chinwag_buffered().await?, Cluster::etcd().await?, Cluster::valkey().await?],
+                cases,
+            )
+        } else {
+            (vec![Cluster::chinwag().await?, Cluster::etcd().await?], cases)
         }
     };
     for case in cases {

@@ -67,6 +67,7 @@ def nodes(route: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list
             address, _gossip, http = re.findall(r"127.0.0.1:\d+", node.stdout.readline())
             env["CHINWAG_CONNECT"] = env.setdefault("CHINWAG_SEED_NODE", address)
             urls.append(f"http://{http}")
+        run("cluster init")
         run("cluster status --until-safe")
         run("bucket create register --kind register")
         run("bucket create lww --kind lww")

@@ -54,7 +54,7 @@ class LongUpgrade(Upgrade):
     def run(self) -> None:
         self.start_cluster()
         self.start_load()
-        with self.step("run 0.4.0"):
+        with self.step("run 0.5.0"):
             self.wait_until_minute(2)
         if self.options.plant_fault:
             self.load.undo_writes()

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Upgrades real nodes from 0.4.0, one at a time, as docs/how-to/upgrade.md describes.
+"""Upgrades real nodes from 0.5.0, one at a time, as docs/how-to/upgrade.md describes.
 
     sudo tests/scripts/upgrade/run.py NEW_BINARY [OLD_BINARY] [--long]
 
@@ -16,7 +16,7 @@ a key becomes hot, the load has a spike, and a backup is restored into live data
 during a rebalance may be five times that at rest. This mode also checks the nodes' memory, file descriptors
 and disk space, and draws a chart.
 
-Without OLD_BINARY, the script builds 0.4.0. The script needs what ../networks.py needs, the Git history, and
+Without OLD_BINARY, the script builds 0.5.0. The script needs what ../networks.py needs, the Git history, and
 `pip install ./clients/python redis matplotlib`. The long mode also needs a C compiler, loop devices, curl,
 redis-benchmark and a dynamically linked NEW_BINARY.
 """
@@ -43,7 +43,7 @@ from steps import CLIENTS, RETENTIONS, Release, Upgrade
 from workload import contents, verify
 
 ROOT = Path(__file__).resolve().parents[3]
-PREVIOUS_RELEASE = "b295aa26"
+PREVIOUS_RELEASE = "87d9c948"
 
 
 def import_client(name: str, source: Path) -> Any:
@@ -150,6 +150,7 @@ class ShortUpgrade(Upgrade):
         self.command(writer, f"cluster backup {name}.backup")
         line = f"{reader.binary} node --name {name} --n 1 --http 127.0.0.1:8003"
         node = self.network.serve(CLIENTS, line, name)
+        self.network.create_cluster(CLIENTS, reader.binary)
         self.network.chinwag(CLIENTS, "cluster status --wait", (0, 5))
         self.network.shell(CLIENTS, f"{reader.binary} cluster restore {name}.backup")
         verify(reader.client("127.0.0.1:8003"), expected)

@@ -104,6 +104,7 @@ class Upgrade:
     def start_cluster(self) -> None:
         for machine in self.first_nodes:
             self.start(machine, self.old)
+        self.network.create_cluster(self.first_nodes[0], self.old.binary)
         self.wait_until_stable()
         self.command(self.old, f"bucket set default --delete-retention {self.retention}")
         for kind in KINDS:
@@ -151,22 +152,22 @@ class Upgrade:
     def expect_upgrade_error(self, machine: str, reason: str) -> None:
         error = self.network.chinwag(machine, "cluster upgrade", (2,))
         expect(reason in error, error)
-        self.expect_versions(machine, "0.4", None)
+        self.expect_versions(machine, "0.5", None)
 
     def expect_versions(self, machine: str, current: str, available: str | None) -> None:
         status = self.network.status(machine)
         expect((status["version"], status["available_version"]) == (current, available), str(status))
 
     def raise_version(self) -> None:
-        self.expect_versions("a", "0.4", "0.5")
+        self.expect_versions("a", "0.5", "0.6")
         for machine in self.running:
             self.network.chinwag(machine, "cluster upgrade")
-            self.expect_versions(machine, "0.5", None)
+            self.expect_versions(machine, "0.6", None)
         for arguments in "cluster status --until-safe", "cluster ring", "cluster members", "bucket list":
             self.command(self.old, arguments)
 
     def go_back(self, machine: str) -> None:
-        with self.step(f"return {machine} to 0.4.0"):
+        with self.step(f"return {machine} to 0.5.0"):
             self.restart(machine, self.old)
 
     @contextmanager
