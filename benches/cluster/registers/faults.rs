@@ -104,6 +104,7 @@ async fn start() -> TestCluster {
     for (host, name) in (2..).zip(NODES) {
         cluster.add_at(name, address(host), &["--seed-node", &address(2).to_string()]).await;
     }
+    cluster.run("a", &["cluster", "init"]).await.text();
     cluster.wait_until_stable().await;
     for n in ["3", "5"] {
         cluster.run("a", &["bucket", "create", n, "--n", n, "--kind", "register"]).await.text();

@@ -2,7 +2,7 @@
 """Upgrades, scales, damages and restores a Helm release under continuous writes. Start it with run.sh.
 
 After each step, the cluster must become healthy by itself, every acknowledged put must be readable, every
-deleted key must be absent, and no container may have failed. E2E_RATE limits the writes per second.
+deleted key must be absent, and no node may have failed. E2E_RATE limits the writes per second.
 The last steps check that only a first installation creates a cluster. The old chart comes from the Git history.
 """
 
@@ -21,7 +21,7 @@ from workload import Service, Workload
 
 ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "deploy/helm/chinwag"
-NODES = "--selector app.kubernetes.io/name=chinwag"
+NODES = "app.kubernetes.io/name=chinwag"
 STATE = Path(os.environ["KUBECONFIG"]).parent
 TIMEOUT_SECONDS = 280  # A node stops anyway after 300 s, which would hide a blocked shutdown.
 SMALL_PODS = "resources.requests.cpu=10m,resources.limits.memory=384Mi"
@@ -121,7 +121,7 @@ def cluster_status():
 
 def check_healthy(replicas):
     """Checks that Kubernetes and chinwag agree on `replicas` stable nodes, and returns the cluster's status."""
-    stateful_set, *pods = get(f"statefulsets,pods {NODES}")["items"]
+    stateful_set, *pods = get(f"statefulsets,pods --selector {NODES}")["items"]
     rollout = stateful_set["status"]
     assert rollout.get("observedGeneration") == stateful_set["metadata"]["generation"], rollout
     assert rollout.get("readyReplicas") == rollout.get("updatedReplicas") == len(pods) == replicas, rollout
@@ -147,7 +147,7 @@ def create_node_certificate():
 class Scenario:
     def __init__(self):
         self.crashes = set()
-        watch("/api/v1/pods?watch=1&resourceVersion=0", self.record_crashes)
+        watch(f"/api/v1/pods?watch=1&resourceVersion=0&labelSelector={NODES}", self.record_crashes)
         helm(f"{SMALL_PODS},image.tag=old", chart=previous_chart())
         eventually(lambda: check_healthy(4))
         token = chinwag("auth credential create workload --role read-write").decode().strip()
@@ -253,7 +253,7 @@ class Scenario:
 
     def lose_all_volumes(self):
         with creates_no_cluster("a restart with empty volumes", "chinwag-0"):
-            run(f"kubectl delete persistentvolumeclaims,pods {NODES}")
+            run(f"kubectl delete persistentvolumeclaims,pods --selector {NODES}")
         with creates_no_cluster("helm upgrade", "chinwag-0"):
             helm("replicas=4")
         with creates_no_cluster("helm rollback", "chinwag-0"):

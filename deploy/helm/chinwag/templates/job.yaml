@@ -23,6 +23,7 @@ spec:
         {{- with $.Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations: {{ toJson $.Values.podAnnotations }}
     spec:
+      # The command fails, and is repeated, while the nodes' pods do not run yet.
       restartPolicy: OnFailure
       automountServiceAccountToken: false
       {{- include "chinwag.podSettings" $ | nindent 6 }}
@@ -33,7 +34,7 @@ spec:
       containers:
         - name: init
           {{- include "chinwag.containerSettings" $ | nindent 10 }}
-          args: [cluster, init, --connect={{ $name }}-0.{{ $name }}, --wait=10m]
+          args: [cluster, init, --connect={{ $name }}-0.{{ $name }}]
           env:
             {{- include "chinwag.credentialVariables" $ | nindent 12 }}
           resources:
