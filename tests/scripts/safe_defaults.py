@@ -225,8 +225,8 @@ def two_wiped(cluster: Deployment) -> None:
         time.sleep(FAULT_SECONDS)
 
 
-def changed_path(cluster: Deployment) -> None:
-    """A deployment changes the data path, and restarts each node as soon as the last one is ready."""
+def changed_path(cluster: Deployment, probe_seconds: float = 3) -> None:
+    """A deployment changes the data path, and restarts each node once a probe finds the last one ready."""
     cluster.install()
     cluster.load()
     with cluster.clients():
@@ -235,10 +235,14 @@ def changed_path(cluster: Deployment) -> None:
             cluster.data[name] = Path(cluster.directory, f"new-path-{name}")
             cluster.start(name)
             deadline = time.monotonic() + RECOVERY_SECONDS
-            # `wait_until` polls so slowly that a node that is ready too early could copy its keys.
             while cluster.request(name, "/health/ready") is None:
                 expect(time.monotonic() < deadline, f"{name} does not become ready")
-                time.sleep(0.01)
+                time.sleep(probe_seconds)
+
+
+def changed_path_quickly(cluster: Deployment) -> None:
+    """The same deployment probes so often that a node gets no time beyond its readiness."""
+    changed_path(cluster, probe_seconds=0.01)
 
 
 CHECKS: dict[str, Callable[[Deployment], None]] = {
@@ -246,6 +250,7 @@ CHECKS: dict[str, Callable[[Deployment], None]] = {
     "late-volumes": late_volumes,
     "two-wiped": two_wiped,
     "changed-path": changed_path,
+    "changed-path-quickly": changed_path_quickly,
 }
 
 
