@@ -57,6 +57,7 @@ impl Coordinator {
         on_quorum: impl FnOnce(),
     ) -> Result<(), ErrorResponse> {
         let Some((location, _)) = page.first() else { return Ok(()) };
+        self.topology.check_not_lost(location.group)?;
         let is_delete = page.iter().all(|(_, state)| state.is_deleted());
         let (view, mut quorum, mut results) = loop {
             let view = self.peers.view();

@@ -201,6 +201,7 @@ impl Coordinator {
             return Err(ErrorResponse::unavailable("the key's partition has just moved to other nodes")
                 .with_hint("retry the request"));
         }
+        self.topology.check_not_lost(put.location.group)?;
         self.check_time(put)?;
         self.context.stalls.check(put.scope(), deadline.arrived_at)
     }

@@ -192,7 +192,7 @@ async fn lost_partitions_reject_requests_until_the_old_directories_return() {
         client.get("0").strict(true).await.unwrap_err(),
         client.get("0").local(true).await.unwrap_err(),
         client.get("0").max_staleness(Duration::from_secs(5)).await.unwrap_err(),
-        client.session(Guarantees::ALL).get("0").await.unwrap_err(),
+        client.session(Guarantees::CAUSAL).get("0").await.unwrap_err(),
         client.list("").await.unwrap_err(),
         client.put("0", "new").await.unwrap_err(),
     ] {
