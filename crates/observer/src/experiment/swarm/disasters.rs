@@ -154,7 +154,11 @@ impl<'a> DisasterCheck<'a> {
             self.state.count_operation();
             session.put(key.clone(), "value").await.ok().map(|_| Write { key, session: session.token() })
         };
-        Ok(join_all((0..KEYS).map(put)).await.into_iter().flatten().collect())
+        let early = join_all((0..KEYS / 2).map(put)).await;
+        // An operating system may write its cache back at any time. Some keys thus survive a power cut of all nodes only here.
+        self.cluster.nodes().node(node).ok_or("the node has stopped")?.store().sync().await?;
+        let late = join_all((KEYS / 2..KEYS).map(put)).await;
+        Ok(early.into_iter().chain(late).flatten().collect())
     }
 
     /// Returns the nodes that store a version of `key`.
