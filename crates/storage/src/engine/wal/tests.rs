@@ -259,10 +259,10 @@ fn few_syncs_change_the_length_of_a_segment() {
 }
 
 #[test]
-fn metadata_changes_do_not_change_the_length_of_the_sync_log() {
+fn only_the_first_metadata_change_extends_the_sync_log() {
     let mut wal = TestWal::new();
     let length = |wal: &TestWal| wal.wal.segment.sync_log.file.metadata().unwrap().len();
-    let before = length(&wal);
+    let before = length(wal.write(ColumnFamily::Meta, "note/members", "me").sync());
     wal.write(ColumnFamily::Meta, "note/members", "them").sync().wal.close().unwrap();
     assert_eq!(length(&wal), before);
     assert!(wal.recover().losses.is_empty());
