@@ -30,8 +30,8 @@ use crate::Client;
 
 /// The base of the window of a command on many keys.
 pub const BASE_OPERATIONS: usize = 32;
-/// The limit of a window that has measured no rate yet. A link of 1 Mbit/s carries it in half a second.
-const INITIAL_BYTES: usize = 64 << 10;
+/// The limit of a window that has measured no rate yet. It admits about 100 small writes, which even a very slow node serves in time.
+pub const INITIAL_BYTES: usize = 32 << 10;
 const LIMIT_BYTES_MAX: usize = 512 << 10;
 /// The bytes that a write counts in addition to its request, for its response and for the work of the nodes.
 const WRITE_OVERHEAD_BYTES: usize = 320;
@@ -156,13 +156,12 @@ impl<T, E, F: Future<Output = Result<T, E>>, S: Stream<Item = F>> Windowed<S, F>
     /// Creates the window of a command on many keys.
     pub fn new(operations: S) -> Self {
         let window = Window::new(BASE_OPERATIONS, Result::is_ok);
-        window.usage.lock().limit_bytes = INITIAL_BYTES;
-        Self { unstarted: Some(Box::pin(operations)), window }
+        Self { unstarted: Some(Box::pin(operations)), window }.starting_at(INITIAL_BYTES)
     }
 
-    /// Keeps the window at its base until it has measured a rate. This suits writes whose cost their size does not show.
-    pub fn starting_at_base(self) -> Self {
-        self.window.usage.lock().limit_bytes = 0;
+    /// Sets the limit that applies until the window has measured a rate. The default is [`INITIAL_BYTES`].
+    pub fn starting_at(self, limit_bytes: usize) -> Self {
+        self.window.usage.lock().limit_bytes = limit_bytes;
         self
     }
 

@@ -38,11 +38,11 @@ async fn run<F: Future<Output = Result<(), ()>>>(count: usize, operation: impl F
 }
 
 #[tokio::test(start_paused = true)]
-async fn thousand_small_writes_take_two_rounds() {
+async fn thousand_small_writes_take_three_rounds() {
     let cluster = FakeCluster::default();
     let began = Instant::now();
     run(1000, |_| cluster.request(Some(130), sleep(SYNC))).await;
-    assert_eq!(began.elapsed(), 2 * SYNC);
+    assert_eq!(began.elapsed(), 3 * SYNC);
     assert_eq!(cluster.shared.0.load(Relaxed), 0);
 }
 
@@ -76,7 +76,7 @@ async fn window_follows_the_rate_of_a_slow_node() {
     let cluster = FakeCluster::default();
     let (idle_at, latency) = (&Cell::new(Instant::now()), &Cell::new(Duration::ZERO));
     let serve = || async move {
-        idle_at.update(|instant| instant + Duration::from_millis(10));
+        idle_at.update(|instant| instant + Duration::from_millis(15));
         latency.set(idle_at.get() - Instant::now());
         assert!(latency.get() < TIMEOUT / 2);
         sleep_until(idle_at.get()).await;

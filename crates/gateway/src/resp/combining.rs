@@ -57,7 +57,7 @@ impl WriteSeries {
             let count = operations.len();
             let applied = match backend.login.require_write(&backend.database, &key) {
                 Ok(()) => backend.apply_atomically(key.clone(), operations).await,
-                Err(error) => Err(error),
+                Err(error) => Err(error.into()),
             };
             let results = match applied {
                 Ok(results) if results.len() == count => results,

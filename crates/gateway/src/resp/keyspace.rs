@@ -114,7 +114,7 @@ async fn flush(backend: &mut Backend, has_deleted: &mut bool) -> CommandResult<(
             Some(deadline.apply(&group, key, vec![TypedOp::Delete]))
         }));
         // The delete of a typed key reads its value, which may be large.
-        let mut deletes = Windowed::new(deletes).starting_at_base().sequential(backend.login.is_ordered);
+        let mut deletes = Windowed::new(deletes).starting_at(0).sequential(backend.login.is_ordered);
         let mut outcome = Ok(());
         // The deletes in flight must finish before a later command starts.
         while let Some(results) = deletes.next().await {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply};
-use chinwag_client::window::Windowed;
+use chinwag_client::window::{INITIAL_BYTES, Windowed};
 use chinwag_protocol::memory::MemoryCharge;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -50,7 +50,9 @@ pub(super) async fn apply_each(
     let group = (operations.len() > 1).then(|| Box::new(backend.admitted_together()));
     let backend = group.as_deref().unwrap_or(backend);
     let requests = stream::iter(operations).map(|(key, operation)| backend.apply(key, operation));
-    let mut results = Windowed::new(requests).sequential(backend.login.is_ordered);
+    // All keys have the same deadline, so a narrow window would keep no request from expiring.
+    let mut results =
+        Windowed::new(requests).starting_at(2 * INITIAL_BYTES).sequential(backend.login.is_ordered);
     let mut charged = Vec::new();
     while let Some(result) = results.next().await {
         match result.and_then(|reply| charge(reply, memory, is_write)) {

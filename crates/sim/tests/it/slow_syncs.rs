@@ -117,7 +117,11 @@ async fn latency<T, E: std::fmt::Debug>(request: impl IntoFuture<Output = Result
 async fn pipeline(gateway: &Gateway, commands: &[String]) -> (Vec<String>, Duration) {
     let (reader, mut writer) = tokio::io::split(gateway.connect_in_memory(Protocol::Resp));
     let began = Instant::now();
-    let input = commands.join("\r\n") + "\r\n";
+    let encode = |command: &String| {
+        let words = Vec::from_iter(command.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())));
+        format!("*{}\r\n{}", words.len(), words.concat())
+    };
+    let input = String::from_iter(commands.iter().map(encode));
     let reading = async {
         let mut lines = BufReader::new(reader).lines();
         let mut replies = Vec::new();

@@ -117,6 +117,7 @@ impl AdminClient<'_> {
             }
             on_key(key);
         }
+        drop(planned);
         Ok(LiveRestorePlan { options, changes })
     }
 

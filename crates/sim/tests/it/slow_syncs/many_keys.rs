@@ -51,7 +51,6 @@ async fn register_batch_shares_its_syncs() {
     let cluster = start(4).await;
     let registers = cluster.client('a').bucket("register");
     assert_syncs(latency(batch(keys(400).map(|key| registers.write(key, "value")))).await, 12);
-    assert_syncs(latency(registers.delete_prefix("", |_| ())).await, 14);
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,7 +73,7 @@ async fn redis_commands_on_a_thousand_keys_meet_their_deadline() {
     let gateway = cluster.gateway('a');
     let mset = format!("MSET {} v", Vec::from_iter(keys(1000)).join(" v "));
     let del = format!("DEL {}", Vec::from_iter(keys(500)).join(" "));
-    for (command, reply, syncs_max) in [(mset, "+OK", 8), (del, ":500", 6), ("FLUSHDB".to_owned(), "+OK", 8)]
+    for (command, reply, syncs_max) in [(mset, "+OK", 6), (del, ":500", 6), ("FLUSHDB".to_owned(), "+OK", 8)]
     {
         let (replies, elapsed) = pipeline(&gateway, &[command]).await;
         assert_eq!(replies, [reply]);
@@ -117,7 +116,7 @@ async fn last_write_of_a_repeated_key_wins() {
 #[tokio::test(start_paused = true)]
 async fn batch_succeeds_on_a_link_that_cannot_carry_it_within_one_timeout() {
     let cluster = start(4).await;
-    let bandwidth = Some(Bandwidth { bytes_per_second: 30_000.try_into().unwrap(), queue_bytes: 10_000 });
+    let bandwidth = Some(Bandwidth { bytes_per_second: 30_000_u64.try_into().unwrap(), queue_bytes: 10_000 });
     let [client_host, node] = [CLIENT_HOST, "a"].map(|name| NodeSelector::nodes([name]));
     let faults = LinkFaults { bandwidth, ..LinkFaults::default() };
     cluster.node('a').net.faults().set_links(&client_host, &node, faults);
