@@ -34,7 +34,7 @@ KEYS = 3000
 BATCH_KEYS = 100
 # Nodes of 0.5.0 form a new cluster well within this time.
 FAULT_SECONDS = 20
-RECOVERY_SECONDS = 120
+WAIT_SECONDS = 120
 READ_LEVELS = ["one", "quorum", "quorum&strict=true"]
 
 
@@ -99,9 +99,11 @@ class Deployment(Cluster):
         return {key: key in [it["value"] for it in result["siblings"]] for key, result in results.items()}
 
     def load(self) -> None:
-        for _ in range(KEYS // BATCH_KEYS):
-            self.write("a", "all", BATCH_KEYS)
-        expect(len(self.acknowledged) == KEYS, f"only {len(self.acknowledged)} of {KEYS} writes succeeded")
+        """Stores the keys. A busy machine may reject some writes, which further keys then replace."""
+        deadline = time.monotonic() + WAIT_SECONDS
+        while missing := KEYS - len(self.acknowledged):
+            expect(time.monotonic() < deadline, f"only {len(self.acknowledged)} of {KEYS} writes succeeded")
+            self.write("a", "all", min(missing, BATCH_KEYS))
 
     @contextmanager
     def clients(self, reads: bool = True, write_level: str | None = None) -> Iterator[None]:
@@ -130,7 +132,7 @@ class Deployment(Cluster):
     def verify(self) -> str:
         """Reads each acknowledged key from all replicas, through each node."""
         lost: set[str] = set()
-        deadline = time.monotonic() + RECOVERY_SECONDS
+        deadline = time.monotonic() + WAIT_SECONDS
         unread = {name: set(self.acknowledged) for name in NAMES}
         while any(unread.values()) and time.monotonic() < deadline:
             for name, keys in unread.items():
@@ -234,7 +236,7 @@ def changed_path(cluster: Deployment, probe_seconds: float = 3) -> None:
             cluster.stop(name)
             cluster.data[name] = Path(cluster.directory, f"new-path-{name}")
             cluster.start(name)
-            deadline = time.monotonic() + RECOVERY_SECONDS
+            deadline = time.monotonic() + WAIT_SECONDS
             while cluster.request(name, "/health/ready") is None:
                 expect(time.monotonic() < deadline, f"{name} does not become ready")
                 time.sleep(probe_seconds)
