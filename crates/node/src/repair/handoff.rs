@@ -28,6 +28,7 @@ use futures_util::stream::{self, StreamExt};
 use tokio::time::timeout;
 
 use super::anti_entropy::{RoundError, background_cutoff, reconcile};
+use super::commits::PendingCommits;
 use super::exchange::ExchangeError;
 use super::{RepairService, scrubber};
 use crate::background::KEYS_PER_STEP;
@@ -304,6 +305,7 @@ impl OwnershipHandoff<'_> {
         let mut keys = 0;
         let mut bytes = 0;
         let mut after = None;
+        let mut commits = PendingCommits::default();
         loop {
             let drop_page = || {
                 let is_current = self.repair.peers.view().epoch_tag(group) == epoch_tag;
@@ -312,10 +314,11 @@ impl OwnershipHandoff<'_> {
             let Some(dropped) = self.repair.step(drop_page).await.transpose()? else { break };
             self.repair.counters.keys_dropped.add(dropped.keys);
             (keys, bytes, after) = (keys + dropped.keys, bytes + dropped.bytes, dropped.next);
-            if dropped.commit.await.is_err() || after.is_none() {
+            if commits.push(dropped.commit).await.is_err() || after.is_none() {
                 break;
             }
         }
+        commits.finish().await.ok();
         Ok((keys, bytes))
     }
 }
