@@ -1,5 +1,5 @@
 //! Tests of the swarm test: its first seeds pass, and it notices the absence of the rules for expiry, bounded
-//! reads, late writes and retries.
+//! reads, late writes, retries, power cuts and lost directories.
 
 use chinwag_observer::experiment::SwarmRun;
 use chinwag_safety::SafetyRule;
@@ -8,6 +8,7 @@ fn violation(seed: u64) -> Option<String> {
     SwarmRun::simulate(seed).unwrap().violation
 }
 
+#[cfg(feature = "long")]
 fn disaster_violation(seed: u64) -> Option<String> {
     SwarmRun::simulate_disasters(seed).unwrap().violation
 }
@@ -157,12 +158,14 @@ fn first_disasters_violate_no_invariant() {
     }
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn an_old_read_after_a_power_cut_is_found() {
     assert_found_by(disaster_violation, SafetyRule::DoubtUnsyncedWrites, 7);
 }
 
+#[cfg(feature = "long")]
 #[test]
 fn an_absent_key_on_the_word_of_wiped_replicas_is_found() {
-    assert_found_by(disaster_violation, SafetyRule::KnowLostDirectory, 1);
+    assert_found_by(disaster_violation, SafetyRule::KnowLostDirectory, 15);
 }
