@@ -182,6 +182,7 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
                 .into(),
             ),
         ),
+        (WriteKey, Request::Sync { bucket: "lww".to_owned(), prefix: key(), age_ms: 0 }),
         (ReadKey, Request::Locate { bucket: bucket(), key: key() }),
         (ReadKey, register(RegisterOperation::Read)),
         (WriteKey, register(RegisterOperation::RegisterUpdate(update))),

@@ -24,6 +24,7 @@ mod resp;
 mod saved_values;
 mod sizes;
 mod status;
+mod sync;
 mod versions;
 mod watches;
 
@@ -397,6 +398,9 @@ impl NodeService {
             Request::Sizes => self.sizes().await.map(Response::Sizes),
             // The authorization of the request has written the audit log.
             Request::Announce(_) => Ok(Response::Announced),
+            Request::Sync { bucket, age_ms, .. } => {
+                self.sync_bucket(&bucket, Duration::from_millis(age_ms)).await.map(|()| Response::Synced)
+            }
             Request::BeginErasure => self.begin_erasure().await.map(Response::ErasureBegun),
             Request::Erase(request) => self.erase(*request).await.map(Response::Erased),
             Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),

@@ -212,6 +212,15 @@ pub enum Request {
         /// Only reports the lost partitions.
         dry_run: bool,
     },
+    /// Syncs the recent writes to a bucket, whatever the nodes' durability. Fails if a power loss may have taken any of them.
+    Sync {
+        /// The bucket.
+        bucket: String,
+        /// The common prefix of the written keys, for which the client needs the permission to write.
+        prefix: Bytes,
+        /// The time since the first of the writes, in milliseconds. All of them must have had a strict quorum.
+        age_ms: u64,
+    },
 }
 
 impl Request {
@@ -257,6 +266,7 @@ impl Request {
             Self::Announce(_) => Some(Capability::Announcements),
             Self::BeginErasure | Self::Erase(_) => Some(Capability::Erasure),
             Self::Init => Some(Capability::Init),
+            Self::Sync { .. } => Some(Capability::Sync),
             Self::AcceptLostPartitions { .. } => Some(Capability::LostDirectories),
             Self::Put(PutRequest { mutation: Mutation::PutSiblings { .. }, .. }) => {
                 Some(Capability::LiveRestore)
@@ -374,6 +384,8 @@ pub enum Response {
         /// True if this request has created the cluster.
         created: bool,
     },
+    /// The response to `Sync`.
+    Synced,
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that

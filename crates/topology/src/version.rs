@@ -34,6 +34,8 @@ pub enum Capability {
     Init,
     /// A node knows which replicas it has lost with its data directory, and accepts their loss on request.
     LostDirectories,
+    /// A node syncs its writes on request.
+    Sync,
 }
 
 impl Capability {
@@ -50,7 +52,7 @@ impl Capability {
             | Self::Announcements
             | Self::Erasure
             | Self::Sizes => ClusterVersion::V0_5,
-            Self::Init | Self::LostDirectories => ClusterVersion::V0_6,
+            Self::Init | Self::LostDirectories | Self::Sync => ClusterVersion::V0_6,
         }
     }
 }

@@ -25,7 +25,8 @@ impl Client {
     /// prefix selects all keys. `on_progress` is called after each key.
     ///
     /// The method lists the keys at the client's consistency level, and then reads and deletes each key with strict quorums. The
-    /// deletion is not atomic, so a key that another client writes meanwhile may remain.
+    /// deletion is not atomic, so a key that another client writes meanwhile may remain. The deletes are synced at the end, whatever
+    /// the nodes' durability.
     ///
     /// # Errors
     /// [`RequestError`] if a request keeps failing for the client's timeout (5 s by default), if a listing is incomplete, or if the
@@ -53,13 +54,14 @@ impl Client {
             if current.exists() { replacer.write(&key, &current, None, 0).await.map(Some) } else { Ok(None) }
         };
         let mut result = PrefixDeletion::default();
-        let keys = self.list_all(prefix).map_ok(|keys| stream::iter(keys).map(Ok)).try_flatten();
+        let keys = self.list_all(prefix.clone()).map_ok(|keys| stream::iter(keys).map(Ok)).try_flatten();
         let mut deletes = Windowed::new(keys.map(delete));
         while let Some(is_deleted) = deletes.try_next().await? {
             result.deleted += u64::from(is_deleted == Some(true));
             result.changed_meanwhile += u64::from(is_deleted == Some(false));
             on_progress(result);
         }
+        replacer.sync(&prefix).await?;
         Ok(result)
     }
 

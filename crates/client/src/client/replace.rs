@@ -3,6 +3,7 @@
 //! A write that fails is sent again as it was, and the key is not read again. The write therefore never covers more than the read.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::Guarantees;
@@ -11,7 +12,8 @@ use chinwag_protocol::auth::{AnnouncedChange, Announcement};
 use chinwag_protocol::bulk::SavedValue;
 use chinwag_protocol::register::Expectation;
 use chinwag_protocol::typed::{Expiry, TypedValue};
-use chinwag_protocol::wire::{ErrorResponse, Mutation, PutRequest, Request, Response};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Mutation, PutRequest, Request, Response};
+use tokio::time::Instant;
 
 use super::failover::repeat_while_transient;
 use super::{
@@ -19,11 +21,15 @@ use super::{
     unexpected_response,
 };
 
+/// The contact node waits for 3 s for a member that does not respond.
+const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+
 /// A client of one bucket whose requests are strict.
 #[derive(Debug)]
 pub(super) struct KeyReplacer {
     client: Client,
     pub(super) kind: BucketKind,
+    created_at: Instant,
 }
 
 /// The result of a read, on which a write is based.
@@ -77,7 +83,7 @@ impl CurrentValue {
 impl KeyReplacer {
     /// Finds the kind of the bucket of `client`.
     pub(super) async fn new(client: &Client) -> Result<Self, RequestError> {
-        Ok(Self { kind: client.fetch_kind().await?, client: client.strict(true) })
+        Ok(Self { kind: client.fetch_kind().await?, client: client.strict(true), created_at: Instant::now() })
     }
 
     /// Records in the contact node's audit log that the keys with `prefix` are about to change.
@@ -91,8 +97,26 @@ impl KeyReplacer {
         }
     }
 
+    /// Makes all writes so far, whose keys must begin with `prefix`, survive a power loss.
+    pub(super) async fn sync(&self, prefix: &Bytes) -> Result<(), RequestError> {
+        let Self { client, created_at, .. } = self;
+        let send = || {
+            let age_ms = created_at.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+            let request =
+                Request::Sync { bucket: client.bucket_name().to_owned(), prefix: prefix.clone(), age_ms };
+            client.send(request, client.timeout.max(SYNC_TIMEOUT_MIN))
+        };
+        match repeat_while_transient(client.timeout, send).await {
+            Ok(Response::Synced) => Ok(()),
+            Ok(other) => Err(unexpected_response(other)),
+            // The contact node runs release 0.5, or the bucket was deleted.
+            Err(error) if error.code() == ErrorCode::Invalid => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     pub(super) async fn read(&self, key: &Bytes) -> Result<CurrentValue, RequestError> {
-        let Self { client, kind } = self;
+        let Self { client, kind, .. } = self;
         let read = || async move {
             Ok(match kind {
                 BucketKind::Register => CurrentValue::Register(client.read(key.clone()).await?),

@@ -145,6 +145,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::RespReport
         | PeerRequest::HotKeys(_)
         | PeerRequest::Sizes
+        | PeerRequest::Sync
         | PeerRequest::Erase { .. }
         | PeerRequest::Links
         | PeerRequest::LastMeasuredLinks
@@ -219,6 +220,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         | PeerResponse::RespReport(_)
         | PeerResponse::HotKeys(_)
         | PeerResponse::Sizes(_)
+        | PeerResponse::Synced(_)
         | PeerResponse::Erased(_)
         | PeerResponse::Links(_)
         | PeerResponse::Origin(_)

@@ -108,6 +108,7 @@ impl RpcError {
             | PeerResponse::Origin(_)
             | PeerResponse::HotKeys(_)
             | PeerResponse::Sizes(_)
+            | PeerResponse::Synced(_)
             | PeerResponse::Erased(_)
             | PeerResponse::InitState(_)
             | PeerResponse::LostReplicas(_)
@@ -241,6 +242,11 @@ impl Peers {
             PeerResponse::Sizes(sizes) => Ok(sizes),
             other => Err(RpcError::from_response(other)),
         }
+    }
+
+    /// Lets a peer sync its writes. Returns the peer's response, whatever it is.
+    pub(crate) async fn sync(&self, node: NodeId) -> Result<PeerResponse, RpcError> {
+        self.send_and_wait(node, &PeerRequest::Sync).await
     }
 
     /// Lets a peer take a part of a step of an erasure. The part may take any time.

@@ -151,6 +151,8 @@ pub enum PeerRequest {
     LostReplicas,
     /// Announces that an operator has accepted the loss of these replica groups.
     AcceptLostGroups(BTreeSet<ReplicaGroup>),
+    /// Syncs all writes, whatever the durability.
+    Sync,
 }
 
 impl PeerRequest {
@@ -469,6 +471,8 @@ pub enum PeerResponse {
     LostReplicas(BTreeSet<ReplicaGroup>),
     /// Like `Incomplete`, from a primary that has lost its replica with its data directory.
     LostReplica(Arc<KeyState>),
+    /// The response to `Sync`: the time since the node started, or `None` if the node syncs every write.
+    Synced(Option<Duration>),
 }
 
 /// The contents of [`PeerResponse::Origin`].

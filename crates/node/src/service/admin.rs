@@ -3,12 +3,13 @@
 //! returns the resulting rebalance plan.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use chinwag_membership::{Name, NodeId, ReplicationFactor};
 use chinwag_protocol::admin::{BucketSettings, RebalancePlan, ReplicationChange, RingChange};
 use chinwag_protocol::wire::{ErrorResponse, Response};
 use chinwag_topology::{ChangeError, ClusterConfiguration, ConfigurationChange, NodeReports, ReplicaGroup};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{NodeService, rebalance_plan};
 use crate::buckets::{
@@ -16,6 +17,10 @@ use crate::buckets::{
 };
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::ClusterView;
+
+/// How long a recovery of registers waits for their acceptors. A client waits for 30 s.
+const SALVAGE_TIMEOUT: Duration = Duration::from_secs(20);
+const SALVAGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl NodeService {
     /// Proposes a ring change, unless it is a dry run, and returns the rebalance plan.
@@ -123,7 +128,30 @@ impl NodeService {
                 return Err(unconfirmed_recovery(&view, primary));
             }
         }
+        if !dry_run && !lost.is_empty() {
+            self.wait_for_acceptors(&lost).await?;
+        }
         Ok(partitions_of(&lost))
+    }
+
+    /// Waits until `groups` no longer count as lost. A node keeps an accepted loss only in memory, but reports only durable state.
+    async fn wait_for_acceptors(&self, groups: &[ReplicaGroup]) -> Result<(), ErrorResponse> {
+        let deadline = Instant::now() + SALVAGE_TIMEOUT;
+        while Instant::now() < deadline {
+            let (view, reports) = self.topology.collect_all_reports().await;
+            let has_reported = groups
+                .iter()
+                .flat_map(|&group| view.primaries(group))
+                .all(|node| reports.contains_key(&node));
+            if has_reported
+                && !view.configuration.lost_registers(&reports).iter().any(|group| groups.contains(group))
+            {
+                return Ok(());
+            }
+            sleep(SALVAGE_POLL_INTERVAL).await;
+        }
+        Err(ErrorResponse::unknown("the recovery of the registers has begun, but has not finished")
+            .with_hint("the request is safe to repeat"))
     }
 
     /// Lets the lost partitions that satisfy `is_selected` continue without their data. Returns those partitions.

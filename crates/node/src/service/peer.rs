@@ -246,7 +246,11 @@ impl NodeService {
             PeerRequest::AbandonVersions { versions, epoch } => {
                 self.spawn_handler(reply(), async move |node| {
                     node.coordinator.session_tokens.abandon(versions, epoch);
-                    PeerResponse::Stored
+                    let stored = node.store.barrier().await;
+                    stored.map_or_else(
+                        |error| PeerResponse::Failed(error.to_string()),
+                        |()| PeerResponse::Stored,
+                    )
                 })
             }
             PeerRequest::Salvage(groups) => self.spawn_handler(reply(), async move |node| {
@@ -292,6 +296,7 @@ impl NodeService {
                     PeerResponse::Erased(node.erase_locally(&request).await)
                 })
             }
+            PeerRequest::Sync => self.spawn_handler(reply(), async |node| node.sync_locally().await),
             PeerRequest::Settings => send(PeerResponse::Settings(self.settings())),
             PeerRequest::RespReport => send(PeerResponse::RespReport(self.resp_report())),
             PeerRequest::StorageUsage => send(PeerResponse::StorageUsage(self.storage_usage())),

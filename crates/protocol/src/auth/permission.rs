@@ -141,6 +141,7 @@ impl Request {
             Self::Links => ("links", Monitor),
             Self::Sizes => ("sizes", Monitor),
             Self::Announce(announcement) => announcement.permission(),
+            Self::Sync { bucket, prefix, .. } => ("sync", Permission::Keys { level: Write, bucket, prefix }),
             Self::BeginErasure | Self::Erase(_) => ("erase", Admin),
             Self::Metrics => ("metrics", Monitor),
             Self::AntiEntropy { .. } => ("anti-entropy-status", Monitor),

@@ -102,13 +102,13 @@ impl ClusterRestoreCommand {
             if self.live.dry_run {
                 return Ok(None);
             }
-            if planned.created + planned.replaced == 0 {
-                return Ok(Some(planned));
-            }
-            output::print_stderr(concurrent_writes(saved.kind));
-            if !self.live.yes {
-                confirm(&format!("Restore {}?", text::counted(planned.created + planned.replaced, "key")))
-                    .await?;
+            // A plan without changes still syncs the keys that an interrupted restore has written.
+            let changes = planned.created + planned.replaced;
+            if changes > 0 {
+                output::print_stderr(concurrent_writes(saved.kind));
+                if !self.live.yes {
+                    confirm(&format!("Restore {}?", text::counted(changes, "key"))).await?;
+                }
             }
             apply(&client, &file, &plan, planned).await.map(Some)
         };

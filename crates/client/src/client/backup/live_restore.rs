@@ -127,6 +127,7 @@ impl AdminClient<'_> {
     /// Each key is read again with a strict quorum, and gets the backup's value through an ordinary strict write that is based on that
     /// read. The value therefore wins over an earlier delete, and watches deliver it. A concurrent write becomes a sibling in a bucket
     /// with siblings, and keeps a register from being restored. In a last-writer-wins or typed bucket, the restore can replace that write.
+    /// The writes are synced at the end, whatever the nodes' durability.
     ///
     /// # Errors
     /// See [`TransferError`]. After [`TransferError::Request`] or [`TransferError::File`], some keys may have been restored. A
@@ -164,7 +165,7 @@ impl AdminClient<'_> {
         while let Some(key) = restored.try_next().await? {
             on_key(key);
         }
-        Ok(())
+        Ok(replacer.sync(&options.prefix).await?)
     }
 }
 

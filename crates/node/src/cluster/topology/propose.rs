@@ -175,7 +175,8 @@ impl Topology {
         if dry_run {
             return Ok(());
         }
-        self.learn(&Arc::new(recovered)).map_err(|error| ErrorResponse::internal(error.to_string()))
+        self.learn(&Arc::new(recovered)).map_err(|error| ErrorResponse::internal(error.to_string()))?;
+        self.store.barrier().await.map_err(|error| ErrorResponse::internal(error.to_string()))
     }
 }
 

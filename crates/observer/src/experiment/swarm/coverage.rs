@@ -81,7 +81,8 @@ impl SwarmFeature {
             }
             Request::Put(PutRequest { mutation: Mutation::Put { .. }, .. }) => Ok(Self::Ttls),
             Request::Put(PutRequest { mutation: Mutation::PutSiblings { .. }, .. })
-            | Request::Announce(_) => Ok(Self::LiveRestores),
+            | Request::Announce(_)
+            | Request::Sync { .. } => Ok(Self::LiveRestores),
             Request::BeginErasure | Request::Erase(_) => Ok(Self::Erasure),
             Request::Put(PutRequest { mutation: Mutation::Apply(operations), .. }) => {
                 operations.first().map_or(Err("a request without operations is invalid"), Self::of_operation)

@@ -1,16 +1,18 @@
 //! Tests of power cuts in clusters that do not sync every write.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::backup::{ClusterBackupReader, RestoreOptions};
+use chinwag_client::backup::{ClusterBackupReader, LiveRestoreOptions, RestoreOptions};
 use chinwag_client::{Client, Consistency};
 use chinwag_fuzz_net::{DiskFault, DiskSettings, FaultTable};
 use chinwag_node::Config;
 use chinwag_node::membership::{Name, Partitions, Tokens};
 use chinwag_node::storage::Durability;
 use chinwag_sim::{Disks, SimCluster, Testbed};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -145,4 +147,39 @@ async fn repaired_keys_survive_a_power_cut() {
     assert!(cluster.client().admin().repair().await.unwrap().failed.is_empty());
     cluster.cut_power().await;
     assert_eq!(cluster.count_keys("default").await, KEYS.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_restore_and_deletion_of_a_prefix_survive_a_power_cut() {
+    let mut cluster = BufferedCluster::start().await;
+    cluster.put_keys().await;
+    let file = cluster.back_up().await;
+    cluster.client().admin().repair().await.unwrap();
+    cluster.client().delete_prefix("k", |_| ()).await.unwrap();
+    cluster.cut_power().await;
+    assert_eq!(cluster.count_keys("default").await, 0);
+
+    let (client, backup) = (cluster.client(), || ClusterBackupReader::new(&file[..]).unwrap());
+    let options = LiveRestoreOptions { bucket: "default".to_owned(), ..LiveRestoreOptions::default() };
+    let plan = client.admin().plan_live_restore(backup(), options, |_| ()).await.unwrap();
+    client.admin().restore_live(backup(), &plan, |_| ()).await.unwrap();
+    cluster.cut_power().await;
+    assert_eq!(cluster.count_keys("default").await, KEYS.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_of_a_prefix_fails_if_a_power_cut_may_have_taken_its_first_writes() {
+    let mut cluster = BufferedCluster::start().await;
+    cluster.put_keys().await;
+    let client = cluster.nodes.connect().unwrap()["a"].clone().with_timeout(4 * RECOVERY_TIME);
+    let progress = Notify::new();
+    let mut deletion = pin!(client.delete_prefix("k", |_| progress.notify_one()));
+    tokio::select! {
+        biased;
+        () = progress.notified() => {}
+        result = &mut deletion => panic!("the deletion has ended with {result:?}"),
+    }
+    cluster.cut_power().await;
+    let error = deletion.await.unwrap_err();
+    assert!(error.to_string().contains("may not survive a power loss"), "{error}");
 }
