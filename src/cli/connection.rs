@@ -199,6 +199,13 @@ impl ConnectionArgs {
         Ok(client)
     }
 
+    /// Returns the error if no `--connect` name resolves, which may be temporary.
+    pub(crate) fn resolution_error(&self) -> Option<AddressError> {
+        let mut errors = self.connect.iter().map(|name| resolve(name).err());
+        let first = errors.next()?.filter(|error| matches!(error, AddressError::Resolve { .. }))?;
+        errors.all(|error| error.is_some()).then_some(first)
+    }
+
     /// Whether the first `--connect` name resolves to more than one address of the same IP version.
     pub(crate) fn is_first_ambiguous(&self) -> bool {
         let (v4, v6): (BTreeSet<_>, _) =

@@ -90,7 +90,11 @@ impl TestCluster {
     pub(crate) async fn add_at(&mut self, name: &str, address: SocketAddr, flags: &[&str]) {
         self.add_waiting(name, address, flags).await;
         if !flags.contains(&"--seed-node") {
-            self.run(name, &["cluster", "init"]).await.text();
+            let certificates = flags
+                .iter()
+                .copied()
+                .filter(|flag| flag.starts_with("--tls-") && !flag.starts_with("--tls-mode"));
+            self.run(name, &Vec::from_iter(["cluster", "init"].into_iter().chain(certificates))).await.text();
         }
     }
 

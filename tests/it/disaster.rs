@@ -78,7 +78,7 @@ async fn lost_partitions_need_an_operator_and_then_accept_a_backup() {
     };
     cluster.run("a", &["put", &key, "value"]).await.text();
     let backup = cluster.path("backup").display().to_string();
-    cluster.run("a", &["cluster", "backup", "--out", &backup]).await.text();
+    cluster.run("a", &["cluster", "backup", &backup]).await.text();
     cluster.kill("b");
     rename_directory(&cluster, "b", "lost");
     cluster.restart(&["b"]).await;

@@ -103,7 +103,7 @@ async fn one_survivor_of_three_recovers_and_removes_the_others() {
     cluster.interrupt("c").await;
     assert_output(&cluster.run("a", &["cluster", "recover"]).await, 5, "It has two risks");
     cluster
-        .run("a", &["cluster", "remove", "b"])
+        .run("a", &["cluster", "remove", "b", "--data-is-lost"])
         .await
         .assert_failed(2, &["majority", "chinwag cluster recover"]);
     cluster.run("a", &["cluster", "join", "a"]).await.assert_failed(2, &["majority"]);

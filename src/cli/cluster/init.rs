@@ -1,8 +1,9 @@
 //! `chinwag cluster init`: creates a cluster from nodes whose data directories are empty.
 
+use std::fmt::Display;
 use std::time::Duration;
 
-use chinwag_client::{Client, DialError, ErrorCode, RequestError};
+use chinwag_client::{DialError, ErrorCode, RequestError};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -48,8 +49,19 @@ pub(crate) struct InitCommand {
 
 impl InitCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
+        let wait = StartupWait::new(self.wait);
+        // In Kubernetes, a node's name resolves only once its pod has an address.
+        while let Some(error) = self.connection.resolution_error()
+            && wait.pause(&error).await
+        {}
         let client = self.connection.client()?;
-        let created = init_with_retries(&client, self.wait).await;
+        let created = loop {
+            match client.admin().init_cluster().await {
+                Err(error) if may_be_starting(&error) && wait.pause(&error).await => {}
+                outcome => break outcome,
+            }
+        };
+        wait.progress.clear();
         if let Ok(true) = created
             && !matches!(timeout(JOIN_TIMEOUT, status::wait_until_stable(&client, 0)).await, Ok(Ok(_)))
         {
@@ -65,21 +77,29 @@ impl InitCommand {
     }
 }
 
-/// Repeats the request for as long as the node or its seeds may still be starting. Returns true if the cluster is new.
-async fn init_with_retries(client: &Client, wait: Duration) -> Result<bool, RequestError> {
-    let started = Instant::now();
-    let progress = ProgressReporter::new(wait.as_secs());
-    let outcome = loop {
-        match client.admin().init_cluster().await {
-            Err(error) if may_be_starting(&error) && started.elapsed() < wait => {
-                progress.show(started.elapsed().as_secs(), &format!("waiting: {error}"));
-            }
-            outcome => break outcome,
+/// The time for which the node and its seeds may still be starting.
+struct StartupWait {
+    started: Instant,
+    limit: Duration,
+    progress: ProgressReporter,
+}
+
+impl StartupWait {
+    fn new(limit: Duration) -> Self {
+        Self { started: Instant::now(), limit, progress: ProgressReporter::new(limit.as_secs()) }
+    }
+
+    /// Shows `cause`, and pauses before the next attempt. Returns false if the time is up.
+    async fn pause(&self, cause: &impl Display) -> bool {
+        let elapsed = self.started.elapsed();
+        if elapsed >= self.limit {
+            self.progress.clear();
+            return false;
         }
+        self.progress.show(elapsed.as_secs(), &format!("waiting: {cause}"));
         sleep(RETRY_PAUSE).await;
-    };
-    progress.clear();
-    outcome
+        true
+    }
 }
 
 fn may_be_starting(error: &RequestError) -> bool {

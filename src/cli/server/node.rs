@@ -56,9 +56,11 @@ use crate::cli::unoptimized;
 /// use `chinwag cluster decommission`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
-  # Start the first node of a new cluster, with the HTTP API
+  # Start the first node, with the HTTP API
   chinwag auth secret new --out cluster.secret
-  chinwag node --name a --http 127.0.0.1:8001 &
+  chinwag node --name a --http 127.0.0.1:8001
+
+  # Create the cluster, from another terminal
   chinwag cluster init
 
   # Add a node to that cluster

@@ -63,6 +63,9 @@ impl Membership {
     /// - Another node was accepted under the recipient's name. All peers now address that node, so the
     ///   recipient might otherwise not find out for a minute.
     /// - The recipient is running although it is marked as left. Peers send it nothing but responses.
+    ///
+    /// An unknown recipient gets this node's entry. It may know only a process that has since lost its disk, and
+    /// would take this node's acks for those of that process.
     pub(super) fn send(&mut self, to: SocketAddr, id: NodeId, message: Message) {
         trace!(%to, %id, ?message, "sending");
         let mut writer = DatagramWriter::new(self.parameters_digest, self.me.id(), message);
@@ -72,6 +75,8 @@ impl Membership {
         if let Some(recipient) = member.filter(|member| is_suspect || has_left || member.record.gossip != to)
         {
             writer.push(&recipient.update);
+        } else if member.is_none() {
+            writer.push(&self.me.update);
         }
         // A message to a suspect may never arrive, so it does not count towards the retransmit limit.
         // Otherwise, with several failures in a small cluster, the survivors could miss the update.

@@ -94,6 +94,21 @@ fn wiped_node_at_same_address_takes_over_immediately() {
 }
 
 #[test]
+fn wiped_nodes_that_meet_each_other_first_reunite_with_the_rest() {
+    for seed in 0..10 {
+        let mut cluster = SimCluster::converged(3, 0.0, seed);
+        for host in [0, 1] {
+            cluster.crash(host);
+            cluster.hosts[host].disk.clear();
+            cluster.hosts[host].record.directory_id += 77;
+        }
+        cluster.restart(0, &[]);
+        cluster.restart(1, &[0]);
+        cluster.run_until(SECOND * 60, SimCluster::has_converged);
+    }
+}
+
+#[test]
 fn node_restarted_at_new_address_is_accepted() {
     for crashed_for in [SECOND / 2, SECOND * 20] {
         let mut cluster = SimCluster::converged(4, 0.05, 1);

@@ -18,6 +18,7 @@ name = "quiet"
 description = "Each way takes 5 ms"
 duration = "4s"
 simulation.service_time = "0s"
+simulation.sync_time = "0s"
 
 [links]
 latency = "5ms"

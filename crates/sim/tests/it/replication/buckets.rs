@@ -10,7 +10,7 @@ use chinwag_client::admin::BucketSettings;
 use chinwag_client::metrics::MetricSample;
 use chinwag_client::wire::DumpEntry;
 use chinwag_client::{Client, Consistency, ErrorCode};
-use chinwag_node::membership::ReplicationFactor;
+use chinwag_node::membership::{Name, ReplicationFactor, Tokens};
 use chinwag_node::storage::MemoryEngine;
 use chinwag_node::{Bucket, BucketKind, Buckets, Config, SIBLINGS_MAX, StartError};
 use tokio::time::Instant;
@@ -244,7 +244,10 @@ async fn node_with_skewed_clock_timestamps_writes_with_cluster_time() {
 async fn writes_with_future_timestamps_do_not_undo_acknowledged_writes() {
     let net = TestNet::new();
     let buckets = bucket_table([lww()]);
-    let config = |name, seeds: &[&TestNode]| with_buckets(&buckets, quiet_config(name, 3, seeds));
+    let config = |name, seeds: &[&TestNode]| Config {
+        initial_members: ["a", "b", "c"].map(|it| (Name::new(it).unwrap(), Tokens::default())).into(),
+        ..with_buckets(&buckets, quiet_config(name, 3, seeds))
+    };
     let disk = memory();
     let alone = net.start_with_clock(config("c", &[]), disk.clone(), ManualClock::off_by(3_600_000)).await;
     for key in ["written", "deleted", "frozen"] {

@@ -11,9 +11,9 @@ use chinwag_node::membership::{Name, Partitions, ReplicationFactor};
 use chinwag_node::storage::MemoryEngine;
 use chinwag_safety::SafetyRule;
 use chinwag_sim::{SimCluster, virtual_time_runtime};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::support::{poll_until, until};
+use crate::support::{TIMEOUT, poll_until, until};
 
 const KEYS: usize = 8;
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -85,17 +85,30 @@ impl Cluster {
         old
     }
 
+    /// Returns the names of the replicas of the first key, and the name of a node that is no such replica.
+    async fn locate_first_key(&self) -> (Vec<char>, char) {
+        let location = self.client('a').locate("0").await.unwrap();
+        let letter = |name: &String| name.parse().unwrap();
+        (location.owners.iter().map(letter).collect(), letter(&location.fallbacks[0]))
+    }
+
     fn client(&self, name: char) -> Client {
         Client::in_process(self.nodes.node(&name.to_string()).unwrap().in_process())
     }
 
     async fn status(&self) -> ClusterStatus {
-        self.client('a').admin().status().await.unwrap()
+        let (_, node) = self.nodes.running().next().unwrap();
+        Client::in_process(node.in_process()).admin().status().await.unwrap()
     }
 
     async fn wait_until_healthy(&self) {
-        poll_until("the cluster is healthy", async || self.status().await.health() == ClusterHealth::Healthy)
-            .await;
+        let deadline = Instant::now() + TIMEOUT;
+        while let status = self.status().await
+            && status.health() != ClusterHealth::Healthy
+        {
+            assert!(Instant::now() < deadline, "{status:?}");
+            sleep(Duration::from_millis(100)).await;
+        }
     }
 
     async fn is_ready(&self, name: char) -> bool {
@@ -193,10 +206,13 @@ async fn lost_partitions_reject_requests_until_the_old_directories_return() {
         client.get("0").local(true).await.unwrap_err(),
         client.get("0").max_staleness(Duration::from_secs(5)).await.unwrap_err(),
         client.session(Guarantees::CAUSAL).get("0").await.unwrap_err(),
-        client.list("").await.unwrap_err(),
         client.put("0", "new").await.unwrap_err(),
     ] {
         assert_names_the_loss(&error);
+    }
+    for level in [Consistency::One, Consistency::Quorum] {
+        let page = client.list("").consistency(level).await.unwrap();
+        assert!(page.incomplete.is_some_and(|reason| reason.contains("lost")), "{level:?}");
     }
 
     cluster.stop("abc").await;
@@ -222,34 +238,38 @@ fn replicas_that_have_all_lost_their_directories_do_not_complete_each_other() {
 #[tokio::test(start_paused = true)]
 async fn move_does_not_hide_a_lost_partition_and_an_operator_can_accept_the_loss() {
     let mut cluster = Cluster::new("abc", 1).await;
-    cluster.wipe("b").await;
-    cluster.wait_until_ready('b').await;
-    let admin = cluster.client('a');
-    let leave = RingChange { leave: vec!["b".to_owned()], ..RingChange::default() };
-    admin.admin().change_ring(leave).await.unwrap();
+    let (replicas, other) = cluster.locate_first_key().await;
+    let name = replicas[0].to_string();
+    cluster.wipe(&name).await;
+    cluster.wait_until_ready(replicas[0]).await;
+    let client = cluster.client(other);
+    let leave = RingChange { leave: vec![name.clone()], ..RingChange::default() };
+    client.admin().change_ring(leave).await.unwrap();
     sleep(SETTLE_TIME).await;
-    let results = cluster.read_all('a', Consistency::One).await;
+    let results = cluster.read_all(other, Consistency::One).await;
     let lost_keys = results.iter().filter(|result| result.is_err()).count();
     assert!(lost_keys > 0 && !results.iter().any(|result| matches!(result, Ok(false))), "{results:?}");
 
-    let lost = admin.admin().accept_lost_partitions(true).await.unwrap();
-    assert_eq!(admin.admin().accept_lost_partitions(false).await.unwrap(), lost);
-    cluster.nodes.node("b").unwrap().decommissioned().await;
-    cluster.stop("b").await;
+    let lost = client.admin().accept_lost_partitions(true).await.unwrap();
+    assert_eq!(client.admin().accept_lost_partitions(false).await.unwrap(), lost);
+    cluster.nodes.node(&name).unwrap().decommissioned().await;
+    cluster.stop(&name).await;
     cluster.wait_until_healthy().await;
-    let results = cluster.read_all('a', Consistency::One).await;
+    let results = cluster.read_all(other, Consistency::One).await;
     assert_eq!(results.into_iter().filter(|result| !result.as_ref().unwrap()).count(), lost_keys);
 }
 
 #[tokio::test(start_paused = true)]
 async fn removing_the_last_complete_replica_accepts_the_loss() {
     let mut cluster = Cluster::new("abcde", 2).await;
-    cluster.stop("c").await;
-    cluster.wipe("b").await;
+    let (replicas, other) = cluster.locate_first_key().await;
+    let (dead, wiped) = (replicas[0].to_string(), replicas[1]);
+    cluster.stop(&dead).await;
+    cluster.wipe(&wiped.to_string()).await;
     sleep(SETTLE_TIME).await;
-    assert!(!cluster.is_ready('b').await, "b and c must share a partition");
-    let remove = RingChange { remove: vec!["c".to_owned()], ..RingChange::default() };
-    let client = cluster.client('a');
+    assert!(!cluster.is_ready(wiped).await);
+    let remove = RingChange { remove: vec![dead], ..RingChange::default() };
+    let client = cluster.client(other);
     client.admin().change_ring(remove.clone()).await.unwrap_err();
     client.admin().change_ring(RingChange { data_is_lost: true, ..remove }).await.unwrap();
     cluster.wait_until_healthy().await;
