@@ -2,8 +2,6 @@
 
 pub(crate) mod catalog;
 
-use std::collections::BTreeSet;
-
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::LinkState;
 use chinwag_protocol::auth::CredentialStatus;
@@ -11,7 +9,6 @@ use chinwag_protocol::frame;
 use chinwag_protocol::metrics::{Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
 use chinwag_storage::{DataSize, HintBacklog, KeyCounts, StoreStatistics};
-use chinwag_topology::ReplicaGroup;
 
 use super::NodeService;
 use crate::buckets::{Bucket, bucket_id};

@@ -160,7 +160,7 @@ fn removal_gives_nothing_to_another_dead_member_and_waits_only_for_its_groups() 
     let dead = [0, 1].map(|number| name(number).id());
     let shared = cluster.owners().iter().filter(|owners| dead.iter().all(|id| owners.contains(id))).count();
     cluster.stop(&[1]);
-    let remove = cluster.stop(&[0]);
+    let remove = ConfigurationChange { accept_data_loss: true, ..cluster.stop(&[0]) };
     cluster.decide(&remove).unwrap();
     cluster.run_until_stable();
     let moving = cluster.configuration.placements().filter(|(_, it)| it.is_moving()).count();

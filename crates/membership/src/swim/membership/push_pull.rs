@@ -151,7 +151,11 @@ impl Membership {
                 self.apply_delta(now, from, delta);
                 self.on_fetch_completed(now, members);
             }
-            (ExchangePurpose::Probe { seq, target }, Ok(StreamResponse::Pong(pong))) if pong.id == target => {
+            // A successor that has lost its disk knows no peer, and must not keep the earlier process alive.
+            (ExchangePurpose::Probe { seq, target }, Ok(StreamResponse::Pong(pong)))
+                if pong.id == target
+                    && self.member(target).is_some_and(|it| it.record.directory_id == pong.directory_id) =>
+            {
                 self.handle_ack(now, seq)
             }
             (ExchangePurpose::CheckNameHolder { holder, claimant }, Ok(StreamResponse::Pong(pong))) => {

@@ -100,7 +100,10 @@ fn wiped_nodes_that_meet_each_other_first_reunite_with_the_rest() {
         for host in [0, 1] {
             cluster.crash(host);
             cluster.hosts[host].disk.clear();
-            cluster.hosts[host].record.directory_id += 77;
+            let record = &mut cluster.hosts[host].record;
+            record.directory_id += 77;
+            // A node may get its previous gossip port again.
+            record.gossip.set_port(record.gossip.port() - u16::from(seed % 2 == 0));
         }
         cluster.restart(0, &[]);
         cluster.restart(1, &[0]);

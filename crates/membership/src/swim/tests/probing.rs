@@ -4,7 +4,6 @@ use std::assert_matches;
 use std::time::Duration;
 
 use crate::identity::NodeId;
-use crate::swim::record::{Generation, ProcessId};
 use crate::swim::tests::sim::SECOND;
 use crate::swim::tests::single_node::{MILLISECOND, SingleNode};
 use crate::swim::update::{ClaimedState, Update};
@@ -93,7 +92,7 @@ fn failed_probe_tries_indirect_probes_then_stream_ping_then_suspects() {
 
 #[test]
 fn stream_ping_counts_only_response_from_target() {
-    for is_target in [true, false] {
+    for (has_name, has_directory) in [(true, true), (false, true), (true, false)] {
         let mut node = SingleNode::new(5, 6);
         let (_, _, target) = next_probe(&mut node);
         let (exchange, id) = run(&mut node, MILLISECOND * 600)
@@ -102,11 +101,12 @@ fn stream_ping_counts_only_response_from_target() {
                 if let ProbeOutput::StreamPing(exchange, id) = output { Some((exchange, id)) } else { None }
             })
             .expect("a stream is opened");
-        let generation = Generation::new(1).unwrap();
-        let id = if is_target { id } else { NodeId(7) };
-        node.respond(exchange, &StreamResponse::Pong(ProcessId { id, directory_id: 1, generation }));
+        let mut pong = node.membership.member(id).unwrap().record().process_id();
+        pong.id = if has_name { id } else { NodeId(7) };
+        pong.directory_id += u64::from(!has_directory);
+        node.respond(exchange, &StreamResponse::Pong(pong));
         run(&mut node, SECOND / 2);
-        let expected = if is_target { MemberState::Alive } else { MemberState::Suspect };
+        let expected = if has_name && has_directory { MemberState::Alive } else { MemberState::Suspect };
         assert_eq!(node.state(target), Some(expected));
     }
 }

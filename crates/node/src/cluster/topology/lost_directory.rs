@@ -44,6 +44,13 @@ struct RecoveryState {
     is_restoring_votes: bool,
 }
 
+impl RecoveryState {
+    /// Returns the number of partitions that this node has yet to copy, and that another replica may have.
+    fn missing_partitions(&self) -> u64 {
+        count_partitions(self.replicas.difference(&self.lost_everywhere).copied())
+    }
+}
+
 impl LostDirectory {
     pub(super) fn new(replicas: BTreeSet<ReplicaGroup>) -> Self {
         let is_restoring_votes = !replicas.is_empty();
@@ -77,7 +84,7 @@ impl Topology {
     /// Fails until this node has recovered all that it can of a lost data directory.
     pub(crate) fn check_recovered(&self) -> Result<(), ErrorResponse> {
         let state = self.lost_directory.state.lock();
-        let missing = match count_partitions(state.replicas.difference(&state.lost_everywhere).copied()) {
+        let missing = match state.missing_partitions() {
             0 if state.is_restoring_votes => "its votes".to_owned(),
             0 => return Ok(()),
             count => format!("{count} partitions"),
@@ -156,6 +163,7 @@ pub(super) async fn track_recovery(topology: &Topology) {
 }
 
 async fn survey(topology: &Topology) {
+    let was_copying = topology.lost_directory.state.lock().missing_partitions() > 0;
     let view = topology.peers.view();
     let configuration = &view.configuration;
     let mut nodes = configuration.replica_peers(topology.me);
@@ -180,5 +188,6 @@ async fn survey(topology: &Topology) {
         );
     }
     state.lost_everywhere = lost_everywhere;
-    state.is_restoring_votes = configuration.can_restore_votes(topology.me, &reports);
+    // Before its copies are complete, this node may not have reached the voters yet.
+    state.is_restoring_votes = was_copying || configuration.can_restore_votes(topology.me, &reports);
 }

@@ -204,14 +204,14 @@ async fn lost_partitions_reject_requests_until_the_old_directories_return() {
         client.get("0").await.unwrap_err(),
         client.get("0").strict(true).await.unwrap_err(),
         client.get("0").local(true).await.unwrap_err(),
-        client.get("0").max_staleness(Duration::from_secs(5)).await.unwrap_err(),
+        client.get("0").strict(true).max_staleness(Duration::from_secs(5)).await.unwrap_err(),
         client.session(Guarantees::CAUSAL).get("0").await.unwrap_err(),
         client.put("0", "new").await.unwrap_err(),
     ] {
         assert_names_the_loss(&error);
     }
     for level in [Consistency::One, Consistency::Quorum] {
-        let page = client.list("").consistency(level).await.unwrap();
+        let page = client.consistency(level).list("").await.unwrap();
         assert!(page.incomplete.is_some_and(|reason| reason.contains("lost")), "{level:?}");
     }
 
