@@ -90,11 +90,10 @@ impl TestCluster {
     pub(crate) async fn add_at(&mut self, name: &str, address: SocketAddr, flags: &[&str]) {
         self.add_waiting(name, address, flags).await;
         if !flags.contains(&"--seed-node") {
-            let certificates = flags
-                .iter()
-                .copied()
-                .filter(|flag| flag.starts_with("--tls-") && !flag.starts_with("--tls-mode"));
-            self.run(name, &Vec::from_iter(["cluster", "init"].into_iter().chain(certificates))).await.text();
+            // In the mode `accept`, a command verifies the node with the cluster secret.
+            let is_certificate = |flag: &&&str| flag.starts_with("--tls-") && !flags.contains(&"accept");
+            let init = ["cluster", "init"].iter().chain(flags.iter().filter(is_certificate));
+            self.run(name, &Vec::from_iter(init.copied())).await.text();
         }
     }
 

@@ -104,7 +104,7 @@ async fn a_node_whose_last_vote_is_corrupt_does_not_vote_until_it_has_that_vote_
 #[cfg(feature = "long")]
 #[tokio::test]
 async fn the_cluster_resumes_after_a_power_loss_has_left_holes_in_unsynced_data() {
-    let mut cluster = with_registers(&["a", "b", "c"], &[]).await;
+    let mut cluster = with_registers(&["a", "b", "c"], &["--durability", "buffered"]).await;
     run_in_register_bucket(&cluster, "a", "put x before").await.text();
     let read = |cluster: &TestCluster, directory| {
         ["a", "b"].map(|node| fs::read(largest_file(&cluster.data_dir(node).join(directory))).unwrap())

@@ -78,8 +78,8 @@ pub enum Invariant {
     Linearizable,
     /// No node panics, exits without an injected write error, or fails to start again.
     NodesSurvive,
-    /// The removal of one dead node is not rejected as a loss of data while all other nodes have complete
-    /// copies.
+    /// The removal of one dead node is not rejected as a loss of data while all other nodes respond and
+    /// have complete copies.
     RemovalAccepted,
     /// A watcher that applies all responses in order ends with the values that the keys hold.
     WatchConverged,

@@ -81,7 +81,7 @@ impl From<KeyError> for ErrorResponse {
 impl From<ChangeError> for ErrorResponse {
     fn from(error: ChangeError) -> Self {
         let code = match error {
-            ChangeError::DataLoss(_) => ErrorCode::DataAtRisk,
+            ChangeError::DataLoss { .. } => ErrorCode::DataAtRisk,
             _ => ErrorCode::Invalid,
         };
         Self { code, message: error.to_string(), hint: error.hint() }

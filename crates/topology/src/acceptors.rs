@@ -363,10 +363,10 @@ mod tests {
         assert!(configuration.next(&removal, &reports).is_ok());
         let misjudged =
             SafetyRule::AssessRiskInReportedEpoch.with_disabled(|| configuration.next(&removal, &reports));
-        assert_matches!(misjudged, Err(ChangeError::DataLoss(_)));
+        assert_matches!(misjudged, Err(ChangeError::DataLoss { .. }));
 
         reports.get_mut(&name('c').id()).unwrap().acceptor_statuses = Some(AcceptorStatuses::default());
-        assert_matches!(configuration.next(&removal, &reports), Err(ChangeError::DataLoss(_)));
+        assert_matches!(configuration.next(&removal, &reports), Err(ChangeError::DataLoss { .. }));
     }
 
     /// Returns the nodes whose copies node a merges. `copies` has one character for each of a, b and c: `i`

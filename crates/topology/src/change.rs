@@ -110,10 +110,14 @@ pub enum ChangeError {
     /// There would be too few members. Holds the number of members and the replication factor.
     #[error("a replication factor of {1} requires at least {1} members, but the cluster would have only {0}")]
     TooFewMembers(usize, u8),
-    /// The removal may lose acknowledged writes in these partitions. See
-    /// [`ClusterConfiguration::partitions_at_risk`].
-    #[error("the removal could lose acknowledged writes in {} partitions", .0.len())]
-    DataLoss(BTreeSet<u16>),
+    /// The removal may lose acknowledged writes. See [`ClusterConfiguration::partitions_at_risk`].
+    #[error("the removal could lose acknowledged writes in {} partitions{}", .partitions.len(), also_down(.unresponsive))]
+    DataLoss {
+        /// The partitions at risk.
+        partitions: BTreeSet<u16>,
+        /// The members that would remain, and have not reported.
+        unresponsive: BTreeSet<Name>,
+    },
     /// A bucket of this name exists with another kind or replication factor.
     #[error("bucket `{0}` already exists with a different kind or replication factor")]
     ConflictingBucket(String),
@@ -130,6 +134,14 @@ pub enum ChangeError {
 
 fn list(names: &BTreeSet<Name>) -> String {
     Vec::from_iter(names.iter().map(Name::as_str)).join(", ")
+}
+
+fn also_down(names: &BTreeSet<Name>) -> String {
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!("; other members are not responding: {}", list(names))
+    }
 }
 
 impl ChangeError {
@@ -151,7 +163,7 @@ impl ChangeError {
                 &format!("run `chinwag cluster decommission {name}`, which hands off the node's data first")
             }
             Self::TooFewMembers(..) => "add a node first",
-            Self::DataLoss(_) => {
+            Self::DataLoss { .. } => {
                 "restart one of the failed nodes, or accept the loss with --data-is-lost (add --dry-run to \
                  list the partitions first)"
             }
@@ -194,7 +206,9 @@ impl ClusterConfiguration {
         without_rule!(AssessRiskInReportedEpoch,
             let at_risk = self.successor().partitions_at_risk(&change.remove, &reports));
         if !at_risk.is_empty() && !change.accept_data_loss {
-            return Err(ChangeError::DataLoss(at_risk));
+            let unreported = next.current_members().filter(|id| !reports.contains_key(id));
+            let unresponsive = unreported.map(|id| next.members[&id].name.clone()).collect();
+            return Err(ChangeError::DataLoss { partitions: at_risk, unresponsive });
         }
         if let Some((class, n)) = change.replication_factor {
             next.set_replication_factor(class, n)?;

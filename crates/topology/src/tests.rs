@@ -14,6 +14,16 @@ use chinwag_membership::{
     Tokens,
 };
 
+fn data_loss<const N: usize>(
+    partitions: impl IntoIterator<Item = u16>,
+    unresponsive: [Name; N],
+) -> Result<bool, ChangeError> {
+    Err(ChangeError::DataLoss {
+        partitions: partitions.into_iter().collect(),
+        unresponsive: unresponsive.into(),
+    })
+}
+
 fn name(number: usize) -> Name {
     Name::new(format!("m{number}")).unwrap()
 }
@@ -191,9 +201,9 @@ fn unsafe_and_invalid_changes_are_rejected() {
     assert_eq!(cluster.decide(&leave(1)), Err(ChangeError::Unreachable(name(1))));
     let wiped = cluster.running.get_mut(&name(2).id()).unwrap();
     wiped.incoming.insert(ReplicaGroup { partition: 7, class: 3 }, false);
-    assert_eq!(cluster.decide(&one), Err(ChangeError::DataLoss([7].into())));
+    assert_eq!(cluster.decide(&one), data_loss([7], []));
     let two = cluster.stop(&[1, 2]);
-    assert_eq!(cluster.decide(&two), Err(ChangeError::DataLoss((0..256).collect())));
+    assert_eq!(cluster.decide(&two), data_loss(0..256, []));
     assert_eq!(cluster.decide(&ConfigurationChange { accept_data_loss: true, ..two }), Ok(true));
 }
 
@@ -207,9 +217,9 @@ fn removal_counts_the_fallbacks_that_may_hold_a_sloppy_write() {
         placement.contains(name(0).id()) || placement.contains(name(1).id())
     };
     let at_risk = cluster.configuration.placements().filter(has_dead_primary);
-    let expected = ChangeError::DataLoss(at_risk.map(|(group, _)| group.partition).collect());
-    assert_eq!(cluster.decide(&two), Err(expected.clone()));
-    assert_eq!(cluster.decide(&one), Err(expected), "the other node is down");
+    let partitions = Vec::from_iter(at_risk.map(|(group, _)| group.partition));
+    assert_eq!(cluster.decide(&two), data_loss(partitions.clone(), []));
+    assert_eq!(cluster.decide(&one), data_loss(partitions, [name(1)]));
 }
 
 #[test]

@@ -15,7 +15,8 @@ const RING_CHANGE_RETRY: (usize, Duration) = (6, Duration::from_millis(500));
 /// Requests `change` through `clients` in turn, beginning at the index `first`. Returns a description if the
 /// cluster rejected a safe removal as a loss of data.
 ///
-/// A removal is safe if `settled_state` returns the same state before and after the request.
+/// A removal is safe if `settled_state` returns the same state before and after the request, and if the node that is
+/// asked reaches all other members. That node cannot tell a member that it does not reach from one that is lost.
 pub(super) async fn request<S: PartialEq>(
     clients: &[Client],
     first: usize,
@@ -25,7 +26,9 @@ pub(super) async fn request<S: PartialEq>(
     for client in clients.iter().cycle().skip(first).take(RING_CHANGE_RETRY.0) {
         let before = settled_state();
         let error = send(client, change).await.err()?;
-        if error.code() == ErrorCode::DataAtRisk && before.is_some() && before == settled_state() {
+        let is_safe =
+            before.is_some() && before == settled_state() && !error.to_string().contains("not responding");
+        if error.code() == ErrorCode::DataAtRisk && is_safe {
             return Some(format!("the removal of {} was rejected: {error}", change.remove.join(", ")));
         }
         tracing::debug!(%error, "the ring change failed");
