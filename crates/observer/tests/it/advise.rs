@@ -9,7 +9,7 @@ use chinwag_observer::advise::{
     AdviceQuery, AdviceVerdict, CandidateResult, InconclusiveReason, QuorumCandidate,
 };
 use chinwag_observer::measures::{Measure, ResultTable, SeedResults};
-use chinwag_observer::spec::{ExperimentFile, SamplingPlan};
+use chinwag_observer::spec::SamplingPlan;
 use chinwag_observer::sweep::ProbeResults;
 
 const SLOW_LINKS: &str = "duration = '500ms'\ntopology.nodes = 3\nlinks.latency = '20ms'";
@@ -21,7 +21,7 @@ pub(crate) fn query(text: &str, target_freshness: f64, within_ms: u64) -> Advice
     AdviceQuery {
         target_freshness,
         read_delay: Duration::from_millis(within_ms),
-        spec: ExperimentFile::parse("x.toml", text).unwrap().resolve(&[]).unwrap(),
+        spec: crate::parse(text).resolve(&[]).unwrap(),
         only: None,
         sampling: SamplingPlan::default(),
     }

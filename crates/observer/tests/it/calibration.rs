@@ -21,14 +21,9 @@ mod true_states;
 
 use chinwag_observer::experiment::{ExperimentResults, RunOptions};
 use chinwag_observer::measures::ResultTable;
-use chinwag_observer::spec::ExperimentFile;
 use chinwag_observer::summary::RunSummary;
 
-/// Parses the experiment file `text`. The known answers leave out the time of a sync, so a sync takes no time unless the
-/// file says so.
-fn parse(text: impl Into<String>) -> ExperimentFile {
-    ExperimentFile::parse("calibration.toml", text).unwrap().with_default("simulation.sync_time", "0s")
-}
+use crate::parse;
 
 /// Simulates the first treatment of the experiment file `text`.
 fn simulate(text: &str, seed: u64) -> ExperimentResults {

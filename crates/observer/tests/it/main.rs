@@ -19,3 +19,11 @@ mod stored_state;
 mod swarm;
 mod sweep;
 mod validation;
+
+use chinwag_observer::spec::ExperimentFile;
+
+/// Parses the experiment file `text`. The known answers leave out the time of a sync, so a sync takes no time unless the
+/// file says so.
+fn parse(text: impl Into<String>) -> ExperimentFile {
+    ExperimentFile::parse("x.toml", text).unwrap().with_default("simulation.sync_time", "0s")
+}

@@ -93,6 +93,8 @@ proptest! {
 const BUSY: &str = r#"
 name = "busy"
 duration = "4s"
+# A client that waits for a sync may open another session.
+simulation.sync_time = "0s"
 
 [[step]]
 at = "500ms"

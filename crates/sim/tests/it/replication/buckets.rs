@@ -15,7 +15,9 @@ use chinwag_node::storage::MemoryEngine;
 use chinwag_node::{Bucket, BucketKind, Buckets, Config, SIBLINGS_MAX, StartError};
 use tokio::time::Instant;
 
-use crate::support::{ManualClock, TIMEOUT, TestNet, TestNode, client, quiet_config, until_converged};
+use crate::support::{
+    ManualClock, TIMEOUT, TestNet, TestNode, client, poll_until, quiet_config, until_converged,
+};
 
 const KEYS: usize = 30;
 /// More repair rounds than the nodes need to converge and to learn that they have.
@@ -127,6 +129,8 @@ async fn each_bucket_is_stored_and_repaired_on_n_nodes() {
     // another replica has.
     d.crash().await;
     let d = net.start_with_clock(config("d", &[&a]), memory(), ManualClock::off_by(5000)).await;
+    poll_until("d has copied what it can", async || client(&d).admin().ready().await.is_ok()).await;
+    assert!(!client(&a).admin().accept_lost_partitions(false).await.unwrap().is_empty());
     until_converged(&[&a, &b, &c, &d]).await;
     repair_until_equal(&[&a, &b, &c, &d]).await;
     for (bucket, has_other_replicas) in [("default", true), ("wide", true), ("narrow", false)] {

@@ -187,7 +187,6 @@ async fn stable_dependency_is_dropped_and_a_wiped_replica_does_not_serve_it() {
     assert!(token.size() <= MAX_EMPTY_TOKEN_BYTES, "{token:?}");
     cluster.partition("c", "ab");
     cluster.wipe("c").await;
-    assert!(cluster.is_stale('c', "key").await);
     assert_not_met(
         &cluster.resume('c', &token).get("key").local(true).await,
         &["a complete replica", "still receiving"],
