@@ -361,16 +361,7 @@ impl Node {
 /// Assembles a node's components and starts its tasks.
 fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     let OpenedNode { config, environment, endpoints, state, mut rng } = opened;
-    let StartupState {
-        cluster_time,
-        hlc,
-        store,
-        membership,
-        voter_state,
-        lost_replicas,
-        dial_timeout,
-        is_formed,
-    } = state;
+    let StartupState { cluster_time, hlc, store, membership, voter_state, lost_replicas, .. } = state;
     let [address, gossip_address] = startup::advertised(&config, &endpoints);
     let (failure_sender, failures) = mpsc::channel(1);
     let new_tasks = || TaskGroup::new(environment.runtime.clone(), failure_sender.clone());
@@ -408,7 +399,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
     ));
     topology.name_cluster_in_handshakes();
     let access = Arc::new(AccessControl::load(topology.clone(), store.clone(), context.cluster_time.clone()));
-    if is_formed || config.skip_startup_checks {
+    if state.is_formed || config.skip_startup_checks {
         topology.skip_startup_checks();
         access.skip_catch_up();
     }
@@ -433,7 +424,8 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         tree_key(secret),
         environment.worker_runtime.clone(),
     );
-    let gossip = GossipTransport::start(gossip, gossip_address, dial_timeout, context.clone(), datagrams);
+    let gossip =
+        GossipTransport::start(gossip, gossip_address, state.dial_timeout, context.clone(), datagrams);
     let listeners = Listeners::new(endpoints, gossip.datagrams.clone(), &config, &context, new_tasks);
     let gossip_task = GossipTask::new(
         config.clone(),

@@ -164,8 +164,8 @@ impl ChangeError {
             }
             Self::TooFewMembers(..) => "add a node first",
             Self::DataLoss { .. } => {
-                "restart one of the failed nodes, or accept the loss with --data-is-lost (add --dry-run to \
-                 list the partitions first)"
+                "restart one of the failed nodes, or accept the loss with --data-is-lost (together with \
+                 --dry-run, that flag only lists the partitions)"
             }
             Self::ConflictingBucket(_) => {
                 "a bucket's kind cannot change; to change its replication factor, run \

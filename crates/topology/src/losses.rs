@@ -1,7 +1,7 @@
 //! Data loss: the partitions that were lost with their replicas' data directories, and those that the removal of
 //! members would endanger.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chinwag_membership::{Name, NodeId};
 
@@ -46,14 +46,31 @@ impl ClusterConfiguration {
     /// that the member needs in order to vote: its entry in the configuration, or the state of registers.
     pub fn can_restore_votes(&self, member: NodeId, reports: &NodeReports) -> bool {
         let Some(report) = reports.get(&member) else { return false };
-        let can_transfer = |group| {
-            let status_of = |id| self.acceptor_status(group, reports.get(&id)?);
-            self.catching_up(group, reports).any(|id| id == member)
-                && self.transfer_quorum(group, member, AcceptorStatus::NoState, status_of).is_some()
-        };
+        let can_transfer = |group| self.can_transfer_votes(group, member, reports);
         self.has_majority(reports)
             && (self.has_other_storage_id(member, report.storage_id)
-                || self.register_placements().any(|(group, _)| can_transfer(group)))
+                || self.groups_without_votes(member, reports).any(can_transfer))
+    }
+
+    /// Returns the replica groups in which `member` cannot restore its votes, although a replica in `reports` has the
+    /// registers. Each group maps to such a replica.
+    pub fn register_copy_sources(
+        &self,
+        member: NodeId,
+        reports: &NodeReports,
+    ) -> BTreeMap<ReplicaGroup, NodeId> {
+        let has_majority = self.has_majority(reports);
+        let with_source = |group| {
+            let is_voting = |id: &NodeId| {
+                reports.get(id).and_then(|report| self.acceptor_status(group, report))
+                    == Some(AcceptorStatus::Voting)
+            };
+            Some((group, self.current_replicas(group).find(is_voting)?))
+        };
+        self.groups_without_votes(member, reports)
+            .filter(|&group| !(has_majority && self.can_transfer_votes(group, member, reports)))
+            .filter_map(with_source)
+            .collect()
     }
 
     /// Returns the partitions that could lose a write at `quorum` if the members in `remove` were removed.
@@ -84,6 +101,20 @@ impl ClusterConfiguration {
             self.uses_class(group.class) && lacking > 0 && lacking + fallbacks >= quorum
         };
         self.placements().filter(is_at_risk).map(|(group, _)| group.partition).collect()
+    }
+
+    fn groups_without_votes(
+        &self,
+        member: NodeId,
+        reports: &NodeReports,
+    ) -> impl Iterator<Item = ReplicaGroup> {
+        let groups = self.register_placements().map(|(group, _)| group);
+        groups.filter(move |&group| self.catching_up(group, reports).any(|id| id == member))
+    }
+
+    fn can_transfer_votes(&self, group: ReplicaGroup, member: NodeId, reports: &NodeReports) -> bool {
+        let status_of = |id| self.acceptor_status(group, reports.get(&id)?);
+        self.transfer_quorum(group, member, AcceptorStatus::NoState, status_of).is_some()
     }
 
     /// Returns the old and the new replicas of `group`, except members that have departed.

@@ -14,7 +14,7 @@ It has two risks:
     such a change cannot rejoin with its current data directory.
   - If the lost voters are still running behind a network partition, the cluster splits into two
     clusters whose quorums may not overlap.
-Run the recovery on one node only. Then remove the lost nodes with `chinwag cluster remove`.";
+Run the recovery on one node only. Then run `chinwag cluster remove` for nodes that will not return.";
 
 const REGISTER_RECOVERY_WARNING: &str = "\
 Each register continues from the newest state on any of its replicas. Acknowledged writes may be

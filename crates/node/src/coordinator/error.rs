@@ -24,8 +24,8 @@ pub(super) enum ReplicaError {
     /// The replica uses another configuration, even after the two nodes have synced.
     #[error("the peer has a different version of the ring")]
     EpochMismatch,
-    /// The replica is a primary that is still streaming the partition.
-    #[error("the replica is still receiving the partition's data")]
+    /// The replica is a primary that is still streaming the partition, or may have lost some of its writes.
+    #[error("the replica is still receiving the partition's data, or has yet to be repaired")]
     Incomplete,
     /// The replica is a primary that has lost its data directory, and has not copied the partition since.
     #[error("the replica has lost its data directory")]

@@ -168,6 +168,7 @@ impl RegisterService {
             }
             RegisterOperation::Read | RegisterOperation::Resolve(_) => {}
         }
+        self.topology.check_not_lost(location.group)?;
         self.check_majority(&view, &location)?;
         if !view.is_primary(location.group, self.peers.me) {
             self.coordinator.non_primary_requests.increment();

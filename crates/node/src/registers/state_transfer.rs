@@ -6,6 +6,9 @@
 //! An acceptor with a corrupt disk recovers in the same way. If too few acceptors are intact, it fetches from
 //! all of them, and `ClusterConfiguration::copies_to_merge` decides for each key range whether their partial
 //! copies are enough.
+//!
+//! A node that has lost its data directory, and cannot vote again yet, copies the registers of one acceptor. Only a forced
+//! recovery uses that copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,9 +19,10 @@ use chinwag_consensus::register::{GcWatermark, RegisterRecord};
 use chinwag_membership::NodeId;
 use chinwag_merkle::ReplicaGroup;
 use chinwag_safety::without_rule;
-use chinwag_storage::{RegisterPage, VoteIntegrity, WriteError};
+use chinwag_storage::{Commit, RegisterPage, VoteIntegrity, WriteError};
 use chinwag_topology::{AcceptorStatus, EpochTag, RangeCopy, RingStatus};
 use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, timeout};
 
 use super::RegisterService;
@@ -107,6 +111,7 @@ pub(crate) async fn run(registers: Arc<RegisterService>) {
                      has copied the state from its peers"
                 );
             }
+            copy_without_votes(&registers, &pending).await;
             transfer_pending(&registers, pending, &mut failed).await;
             // The many transfers of a rebalance are not logged.
             if topology.pending_acceptors().is_empty() && std::mem::take(&mut has_warned) {
@@ -243,17 +248,8 @@ async fn transfer_group(
             GcWatermark::default(),
             registers.context.cluster_time.now_ms(),
         )?;
-        for (_, FetchRegistersResponse { mut page, gc_watermark, .. }) in
-            pages.into_iter().filter(|(id, _)| *id != me && merged.contains(id))
-        {
-            let newest = registers.peers.view();
-            page.records.retain(|(key, _)| !newest.is_deleted_bucket(key.bucket()));
-            commit = acceptor.merge_records(
-                group,
-                page.records,
-                gc_watermark,
-                registers.context.cluster_time.now_ms(),
-            )?;
+        for (_, fetched) in pages.into_iter().filter(|(id, _)| *id != me && merged.contains(id)) {
+            commit = merge_page(registers, group, fetched)?;
         }
         // After a failed commit the store rejects all writes, including the promotion to acceptor.
         commit.await.ok();
@@ -276,6 +272,52 @@ async fn transfer_group(
             .await?;
     }
     Ok(())
+}
+
+/// Copies the registers that this node has lost with its data directory, so that they survive the loss of their source.
+async fn copy_without_votes(registers: &RegisterService, pending: &[PendingAcceptor]) {
+    let sources = registers.topology.uncopied_registers();
+    let copies = Vec::from_iter(pending.iter().filter_map(|&it| Some((it, *sources.get(&it.group)?))));
+    let copy = async |(pending, source)| {
+        if let Err(error) = copy_group(registers, pending, source).await {
+            tracing::debug!(%error, "cannot copy registers");
+        }
+    };
+    stream::iter(copies).for_each_concurrent(CONCURRENT_TRANSFERS_MAX, copy).await;
+}
+
+async fn copy_group(
+    registers: &RegisterService,
+    pending: PendingAcceptor,
+    source: NodeId,
+) -> Result<(), StateTransferError> {
+    let mut after = None;
+    // With any other status, this node's own records may count in a state transfer.
+    let mut has_more = pending.status == AcceptorStatus::NoState;
+    while has_more {
+        let fetched = fetch_page(registers, pending, source, after).await?;
+        after = fetched.page.next.clone();
+        // After a failed commit the store rejects all writes, so the next attempt reports the error.
+        let Ok(()) = merge_page(registers, pending.group, fetched)?.await else { return Ok(()) };
+        has_more = after.is_some();
+    }
+    registers.topology.record_register_copy(pending.group);
+    Ok(())
+}
+
+fn merge_page(
+    registers: &RegisterService,
+    group: ReplicaGroup,
+    FetchRegistersResponse { mut page, gc_watermark, .. }: FetchRegistersResponse,
+) -> Result<Commit, WriteError> {
+    let view = registers.peers.view();
+    page.records.retain(|(key, _)| !view.is_deleted_bucket(key.bucket()));
+    registers.acceptor.merge_records(
+        group,
+        page.records,
+        gc_watermark,
+        registers.context.cluster_time.now_ms(),
+    )
 }
 
 async fn fetch_page(

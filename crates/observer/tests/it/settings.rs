@@ -311,7 +311,7 @@ fn run_waits_for_the_longest_delays_after_a_fault() {
         "CRASH; hint_period = '3m'; anti_entropy = 'off'",
     ] {
         let experiment = resolve(&format!("nodes = 4; {settings}")).unwrap().experiment(1).unwrap();
-        let results = experiment.simulate(chinwag_observer::experiment::RunOptions::default()).unwrap();
+        let results = experiment.simulate(RunOptions::default()).unwrap();
         assert_eq!(results.violations, [], "{settings}");
     }
 }

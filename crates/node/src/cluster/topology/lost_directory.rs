@@ -4,9 +4,10 @@
 //! *lost* until ownership handoff has copied each from a replica that has the data. If all replicas of a partition are
 //! lost, so is the partition: it serves requests again once an old directory returns, or an operator accepts the loss.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use chinwag_membership::NodeId;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use chinwag_storage::WriteError;
@@ -34,7 +35,7 @@ pub(super) struct LostDirectory {
     changed: Notify,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RecoveryState {
     /// The replica groups that this node has not copied yet. This set is persisted.
     replicas: BTreeSet<ReplicaGroup>,
@@ -42,6 +43,9 @@ struct RecoveryState {
     lost_everywhere: BTreeSet<ReplicaGroup>,
     /// See [`ClusterConfiguration::can_restore_votes`]. The next member must not lose its directory meanwhile.
     is_restoring_votes: bool,
+    /// The replica groups whose registers this node has yet to [copy](ClusterConfiguration::register_copy_sources), with their sources.
+    uncopied_registers: BTreeMap<ReplicaGroup, NodeId>,
+    copied_registers: BTreeSet<ReplicaGroup>,
 }
 
 impl RecoveryState {
@@ -54,7 +58,7 @@ impl RecoveryState {
 impl LostDirectory {
     pub(super) fn new(replicas: BTreeSet<ReplicaGroup>) -> Self {
         let is_restoring_votes = !replicas.is_empty();
-        let state = RecoveryState { replicas, lost_everywhere: BTreeSet::new(), is_restoring_votes };
+        let state = RecoveryState { replicas, is_restoring_votes, ..RecoveryState::default() };
         Self { state: state.into(), changed: Notify::new() }
     }
 }
@@ -85,7 +89,7 @@ impl Topology {
     pub(crate) fn check_recovered(&self) -> Result<(), ErrorResponse> {
         let state = self.lost_directory.state.lock();
         let missing = match state.missing_partitions() {
-            0 if state.is_restoring_votes => "its votes".to_owned(),
+            0 if state.is_restoring_votes => "its votes and registers".to_owned(),
             0 => return Ok(()),
             count => format!("{count} partitions"),
         };
@@ -99,6 +103,18 @@ impl Topology {
     /// loss. The change is durable once a later commit has resolved.
     pub(crate) fn clear_lost_replicas(&self, groups: &BTreeSet<ReplicaGroup>) -> Result<(), WriteError> {
         self.set_lost_replicas(&self.lost_replicas() - groups)
+    }
+
+    /// Returns the replica groups whose registers this node must copy without becoming an acceptor, with their sources.
+    pub(crate) fn uncopied_registers(&self) -> BTreeMap<ReplicaGroup, NodeId> {
+        self.lost_directory.state.lock().uncopied_registers.clone()
+    }
+
+    /// Records a durable copy of one of the [uncopied registers](Self::uncopied_registers).
+    pub(crate) fn record_register_copy(&self, group: ReplicaGroup) {
+        let mut state = self.lost_directory.state.lock();
+        state.uncopied_registers.remove(&group);
+        state.copied_registers.insert(group);
     }
 
     /// Updates the lost replicas for a configuration that replaces `before`. The result must be stored before that
@@ -188,6 +204,10 @@ async fn survey(topology: &Topology) {
         );
     }
     state.lost_everywhere = lost_everywhere;
+    state.uncopied_registers = configuration.register_copy_sources(topology.me, &reports);
+    state.uncopied_registers.retain(|group, _| !state.copied_registers.contains(group));
     // Before its copies are complete, this node may not have reached the voters yet.
-    state.is_restoring_votes = was_copying || configuration.can_restore_votes(topology.me, &reports);
+    state.is_restoring_votes = was_copying
+        || !state.uncopied_registers.is_empty()
+        || configuration.can_restore_votes(topology.me, &reports);
 }

@@ -197,8 +197,8 @@ pub(crate) fn explain_no_majority(view: &ClusterView, reports: &NodeReports) -> 
             "the cluster configuration cannot change without a majority of the voters ({missing})"
         ))
         .with_hint(
-            "start the missing voters or, if they are permanently lost, see `chinwag cluster recover \
-             --help`",
+            "start the missing voters with their data directories or, if those are permanently lost, see \
+             `chinwag cluster recover --help`",
         )
     })
 }

@@ -28,7 +28,7 @@ use crate::coordinator::staleness::{StalenessCounts, SuspectRead};
 use crate::key_location::KeyLocation;
 
 const NO_PRIMARY_RESPONDED: &str = "cannot determine whether the key exists: no primary replica with \
-    complete data responded, and fallback nodes store only recent writes";
+    complete data responded. Fallbacks store only recent writes, and a primary is incomplete until it has caught up";
 
 /// The state of a get in flight.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings, ClusterHealth, ClusterStatus, RingChange};
-use chinwag_client::{Client, Consistency, Guarantees, RequestError};
+use chinwag_client::{Client, Consistency, Guarantees, RegisterVersion, RequestError};
 use chinwag_node::Config;
 use chinwag_node::membership::{Name, Partitions, ReplicationFactor};
 use chinwag_node::storage::MemoryEngine;
@@ -85,6 +85,14 @@ impl Cluster {
         old
     }
 
+    /// Creates a register bucket with one key, and returns the key's version.
+    async fn write_register(&self) -> RegisterVersion {
+        let kind = Some(BucketKind::Register);
+        let bucket = BucketSettings { name: "locks".to_owned(), kind, ..BucketSettings::default() };
+        self.client('a').admin().create_bucket(bucket).await.unwrap();
+        self.client('a').bucket("locks").write("lock", "held").await.unwrap()
+    }
+
     /// Returns the names of the replicas of the first key, and the name of a node that is no such replica.
     async fn locate_first_key(&self) -> (Vec<char>, char) {
         let location = self.client('a').locate("0").await.unwrap();
@@ -142,10 +150,7 @@ fn assert_names_the_loss(error: &RequestError) {
 #[tokio::test(start_paused = true)]
 async fn replacing_each_directory_once_the_last_node_is_ready_loses_nothing() {
     let mut cluster = Cluster::new("abc", 3).await;
-    let kind = Some(BucketKind::Register);
-    let bucket = BucketSettings { name: "locks".to_owned(), kind, ..BucketSettings::default() };
-    cluster.client('a').admin().create_bucket(bucket).await.unwrap();
-    let version = cluster.client('a').bucket("locks").write("lock", "held").await.unwrap();
+    let version = cluster.write_register().await;
     for name in "abc".chars() {
         cluster.wipe(&name.to_string()).await;
         cluster.wait_until_ready(name).await;
@@ -153,6 +158,29 @@ async fn replacing_each_directory_once_the_last_node_is_ready_loses_nothing() {
     cluster.wait_until_healthy().await;
     cluster.assert_all_found('c').await;
     assert!(cluster.client('c').bucket("locks").write("lock", "free").await.unwrap() > version);
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_cannot_vote_again_copy_the_registers_before_they_are_ready() {
+    let mut cluster = Cluster::new("abc", 3).await;
+    let version = cluster.write_register().await;
+    sleep(SETTLE_TIME).await;
+    for names in ["ab", "c"] {
+        cluster.wipe(names).await;
+        for name in names.chars() {
+            cluster.wait_until_ready(name).await;
+        }
+    }
+    let client = cluster.client('a');
+    client.bucket("locks").read("lock").await.unwrap_err();
+    client.admin().recover(false).await.unwrap();
+    poll_until("the registers are recovered", async || {
+        client.admin().salvage_registers(false).await.is_ok_and(|partitions| !partitions.is_empty())
+    })
+    .await;
+    cluster.wait_until_healthy().await;
+    let found = client.bucket("locks").read("lock").await.unwrap().unwrap();
+    assert!(found.value == "held" && found.version >= version, "{found:?}");
 }
 
 #[tokio::test(start_paused = true)]
