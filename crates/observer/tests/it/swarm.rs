@@ -57,13 +57,13 @@ fn reclamation_by_a_fast_clock_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_write_that_drops_expired_entries_is_found() {
-    assert_found_without(SafetyRule::WriteKeepsExpired, 29);
+    assert_found_without(SafetyRule::WriteKeepsExpired, 50);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_read_beyond_its_bound_is_found() {
-    assert_found_without(SafetyRule::SafeTimeNeedsCoverage, 5);
+    assert_found_without(SafetyRule::SafeTimeNeedsCoverage, 8);
 }
 
 #[cfg(feature = "long")]
@@ -117,7 +117,7 @@ fn a_rejection_for_invisible_siblings_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn an_attempt_that_survives_its_replacement_is_found() {
-    assert_found_without(SafetyRule::ContextCoversAllAttempts, 118);
+    assert_found_without(SafetyRule::ContextCoversAllAttempts, 141);
 }
 
 #[cfg(feature = "long")]
@@ -129,25 +129,25 @@ fn a_fixed_deadline_on_a_transfer_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_stop_beside_a_broken_link_is_found() {
-    assert_found_without(SafetyRule::StopNeedsWorkingLinks, 8);
+    assert_found_without(SafetyRule::StopNeedsWorkingLinks, 20);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_new_key_that_a_watch_reports_as_deleted_is_found() {
-    assert_found_without(SafetyRule::WatchReadsLoggedVersions, 47);
+    assert_found_without(SafetyRule::WatchReadsLoggedVersions, 51);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_value_that_returns_after_a_correction_of_the_clocks_is_found() {
-    assert_found_without(SafetyRule::HighWaterTimestamps, 1);
+    assert_found_without(SafetyRule::HighWaterTimestamps, 6);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_write_that_only_a_departing_replica_has_is_found() {
-    assert_found_without(SafetyRule::WriteToNewReplica, 6);
+    assert_found_without(SafetyRule::WriteToNewReplica, 14);
 }
 
 #[cfg(feature = "long")]

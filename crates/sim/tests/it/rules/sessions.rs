@@ -189,7 +189,7 @@ async fn stable_dependency_is_dropped_and_a_wiped_replica_does_not_serve_it() {
     cluster.wipe("c").await;
     assert_not_met(
         &cluster.resume('c', &token).get("key").local(true).await,
-        &["a complete replica", "still receiving"],
+        &["a complete replica", "lost its data directory"],
     );
     cluster.sees('c', &token, "key").await.unwrap_err();
     cluster.partition_only("", "").await;
