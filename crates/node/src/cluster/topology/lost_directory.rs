@@ -27,7 +27,7 @@ pub(crate) const LOST_PARTITIONS_HINT: &str = "stop the nodes, and start them wi
 /// The pause between two surveys of the other replicas during a recovery.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What this member has yet to recover of a lost data directory.
+/// The progress of this member's recovery from a lost data directory.
 #[derive(Debug)]
 pub(super) struct LostDirectory {
     state: Mutex<RecoveryState>,
