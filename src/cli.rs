@@ -18,7 +18,7 @@ mod open_files;
 pub(crate) mod output;
 mod request;
 mod server;
-mod signals;
+pub(crate) mod signals;
 mod store;
 #[cfg_attr(not(feature = "study"), path = "cli/without_study.rs")]
 mod study;

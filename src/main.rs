@@ -5,10 +5,13 @@ mod cli;
 
 use std::process::ExitCode;
 
-use crate::cli::failure::{CliError, Exit};
-use crate::cli::syntax;
+use crate::cli::failure::{CliError, Exit, SignalError};
+use crate::cli::{signals, syntax};
 
 fn main() -> ExitCode {
+    if let Err(error) = signals::emulate_default_actions() {
+        return report(&SignalError(error).into()).into();
+    }
     let invocation = syntax::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     invocation.run().unwrap_or_else(|error| report(&error)).into()
 }

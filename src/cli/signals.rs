@@ -3,11 +3,68 @@
 //! SIGINT (Ctrl-C), SIGTERM and a hangup of the terminal request a graceful shutdown. SIGQUIT (`Ctrl-\`)
 //! keeps its default action, an immediate exit with a core dump. A server treats a SIGHUP that does not come
 //! from its terminal as a request to reload its files.
+//!
+//! Until a command listens for a shutdown signal, that signal ends the process at once. This also holds for process 1 of
+//! a container, to which the kernel delivers no signal that lacks a handler.
 
+use std::ffi::c_int;
 use std::io::{self, IsTerminal};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use signal_hook::{SigId, flag, low_level};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The handlers that stand in for the default actions in process 1, each with its signal.
+static DEFAULT_HANDLERS: Mutex<Vec<(c_int, SigId)>> = Mutex::new(Vec::new());
+
+/// In process 1, makes the terminating signals end the process with the exit code that a shell reports for them. The
+/// program calls this function before anything else.
+pub(crate) fn emulate_default_actions() -> io::Result<()> {
+    if std::process::id() != 1 {
+        return Ok(());
+    }
+    for number in [SIGTERM, SIGINT, SIGHUP, SIGQUIT] {
+        if !is_ignored(SignalKind::from_raw(number)) {
+            let handler = flag::register_conditional_shutdown(number, 128 + number, Arc::new(true.into()))?;
+            DEFAULT_HANDLERS.lock().push((number, handler));
+        }
+    }
+    Ok(())
+}
+
+/// Ends the emulation of the default actions of `signals`. Call this function after installing a handler for them.
+pub(crate) fn take_over(signals: &[c_int]) {
+    for (_, handler) in DEFAULT_HANDLERS.lock().extract_if(.., |(number, _)| signals.contains(number)) {
+        low_level::unregister(handler);
+    }
+}
+
+fn listen(kind: SignalKind) -> io::Result<Signal> {
+    signal(kind).inspect(|_| take_over(&[kind.as_raw_value()]))
+}
+
+/// Waits for SIGINT (Ctrl-C). Fails if the signal handler cannot be installed.
+pub(crate) async fn interrupt_signal() -> io::Result<()> {
+    listen(SignalKind::interrupt())?.recv().await;
+    Ok(())
+}
+
+/// Returns a flag that the shutdown signals set, for commands that block their thread. From now on, these
+/// signals no longer terminate the process.
+#[cfg(feature = "study")]
+pub(crate) fn shutdown_flag() -> io::Result<Arc<AtomicBool>> {
+    let is_requested = Arc::default();
+    let hangup = (!is_ignored(SignalKind::hangup())).then_some(SIGHUP);
+    for number in [SIGINT, SIGTERM].into_iter().chain(hangup) {
+        flag::register(number, Arc::clone(&is_requested))?;
+        take_over(&[number]);
+    }
+    Ok(is_requested)
+}
 
 /// Waits for the first shutdown signal. Fails if the signal handlers cannot be installed.
 pub(crate) async fn shutdown_signal() -> io::Result<()> {
@@ -30,9 +87,9 @@ impl ShutdownSignals {
     pub(crate) fn new() -> io::Result<Self> {
         let hangup = SignalKind::hangup();
         Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hangup: if is_ignored(hangup) { None } else { Some(signal(hangup)?) },
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            hangup: if is_ignored(hangup) { None } else { Some(listen(hangup)?) },
         })
     }
 
@@ -71,15 +128,28 @@ pub(crate) struct ServerSignals {
     pub(crate) shutdown: ShutdownSignals,
     hangup: Signal,
     ends_with_terminal: bool,
+    is_starting: Arc<AtomicBool>,
 }
 
 impl ServerSignals {
     const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
+    /// Starts listening. Until the server has [started](Self::mark_started), a reload is postponed, and a shutdown
+    /// signal ends the process at once and with success. A recovery may be interrupted at any point.
     pub(crate) fn new() -> io::Result<Self> {
-        let mut shutdown = ShutdownSignals::new()?;
-        let ends_with_terminal = shutdown.hangup.take().is_some() && has_terminal();
-        Ok(Self { shutdown, hangup: signal(SignalKind::hangup())?, ends_with_terminal })
+        let ends_with_terminal = !is_ignored(SignalKind::hangup()) && has_terminal();
+        let is_starting = Arc::new(AtomicBool::new(true));
+        for number in [SIGINT, SIGTERM].into_iter().chain(ends_with_terminal.then_some(SIGHUP)) {
+            flag::register_conditional_shutdown(number, 0, is_starting.clone())?;
+        }
+        let shutdown = ShutdownSignals { hangup: None, ..ShutdownSignals::new()? };
+        Ok(Self { shutdown, hangup: listen(SignalKind::hangup())?, ends_with_terminal, is_starting })
+    }
+
+    /// Makes all later shutdowns graceful. Call this method before announcing the server, because a script that reads
+    /// the announcement may stop the server at once.
+    pub(crate) fn mark_started(&self) {
+        self.is_starting.store(false, Ordering::SeqCst);
     }
 
     pub(crate) async fn next(&mut self) -> ServerAction {

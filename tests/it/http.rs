@@ -183,7 +183,7 @@ async fn standalone_gateway_serves_binary_keys_over_tls_with_a_token() {
 
     assert_eq!(curl(&binary_key_url, &["--cacert", &chain]).await.json()["code"], "unauthorized");
     assert_eq!(curl(&format!("{url}/health/ready"), &["--cacert", &chain]).await.text(), "ready\n");
-    assert_eq!(request(&["-G", "-d", "timeout=1h2m"]).await.json()["code"], "invalid");
+    assert_eq!(request(&["-G", "-d", "timeout=soon"]).await.json()["code"], "invalid");
     assert!(request(&["-i"]).await.text().contains("chinwag-context: "));
     cluster.client(&["a"]).put(&b"\0\xff/a+b/?"[..], &b"\xfe"[..]).await.unwrap();
     assert_eq!(raw(&["--http1.1", "-w", "%{http_version}"]).await.stdout, b"\xfe1.1");

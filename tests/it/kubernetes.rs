@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use chinwag_client::TlsEnvironment;
 use hyper::header::AUTHORIZATION;
@@ -23,9 +24,12 @@ use crate::cluster::TestCluster;
 use crate::http::write_certificate;
 use crate::process::{CommandOutput, satisfied, wait_until};
 
-/// The objects of the API server, by path.
 #[derive(Clone, Default)]
-struct FakeApi(Arc<Mutex<BTreeMap<String, Value>>>);
+struct FakeApi {
+    /// The objects, by path.
+    objects: Arc<Mutex<BTreeMap<String, Value>>>,
+    is_token_expired: Arc<AtomicBool>,
+}
 
 impl FakeApi {
     /// Starts the server, and makes the nodes of `cluster` pods of its StatefulSet `db`.
@@ -57,8 +61,12 @@ impl FakeApi {
     async fn serve(self, listener: TcpListener, tls: TlsAcceptor) {
         let respond = service_fn(|request: Request<_>| {
             assert_eq!(request.headers()[AUTHORIZATION], "Bearer pod-token");
-            let object = self.0.lock().get(request.uri().path()).map(Value::to_string);
-            let status = if object.is_some() { 200 } else { 404 };
+            let object = self.objects.lock().get(request.uri().path()).map(Value::to_string);
+            let status = match object {
+                _ if self.is_token_expired.load(Ordering::Relaxed) => 401,
+                Some(_) => 200,
+                None => 404,
+            };
             std::future::ready(Response::builder().status(status).body(object.unwrap_or_default()))
         });
         while let Ok((stream, _)) = listener.accept().await {
@@ -69,7 +77,9 @@ impl FakeApi {
     }
 
     fn put(&self, path: &str, labels: Value, spec: Value) {
-        self.0.lock().insert(path.to_owned(), json!({ "metadata": { "labels": labels }, "spec": spec }));
+        self.objects
+            .lock()
+            .insert(path.to_owned(), json!({ "metadata": { "labels": labels }, "spec": spec }));
     }
 
     fn scale(&self, replicas: u32) {
@@ -121,6 +131,27 @@ async fn only_a_scale_down_decommissions_a_terminating_pod() {
         cluster.wait_until_all_alive().await;
         wait_for_members(&cluster, 4).await;
     }
+}
+
+#[cfg(feature = "long")]
+#[tokio::test]
+async fn expired_token_neither_prevents_nor_ends_a_handoff() {
+    let (mut cluster, api) = four_pods().await;
+    api.scale(3);
+    api.is_token_expired.store(true, Ordering::Relaxed);
+    cluster.signal("db-3", "TERM");
+    let has_logged = |text| {
+        let log = cluster.log("db-3");
+        satisfied(log.lines().any(|line| line.contains("delaying the shutdown") && line.contains(text)), log)
+    };
+    wait_until("the pod waits for the API", async || has_logged("401")).await;
+    api.is_token_expired.store(false, Ordering::Relaxed);
+    wait_until("the pod starts its handoff", async || has_logged("being decommissioned")).await;
+    api.is_token_expired.store(true, Ordering::Relaxed);
+
+    let (status, log) = cluster.wait_for_exit("db-3").await;
+    assert!(status.success() && !cluster.data_dir("db-3").exists(), "{log}");
+    wait_for_members(&cluster, 3).await;
 }
 
 #[cfg(feature = "long")]

@@ -61,6 +61,7 @@ mod rolling;
 mod service;
 mod sessions;
 mod siblings;
+mod signals;
 mod simulation;
 mod startup_errors;
 mod stores;

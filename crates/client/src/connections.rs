@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use zone::ClientZone;
 
 use crate::client::{SetupError, quic_config};
+use crate::dns;
 use crate::endpoint::ClientEndpoint;
 use crate::happy_eyeballs::first_success;
 use crate::route::{RouteTo, Routing, RoutingTable};
@@ -187,11 +188,8 @@ impl ConnectionManager {
 
     /// Resolves the host names again, after a node did not respond.
     async fn refresh_addresses(self: Arc<Self>) {
-        if let Some(connect_config) = &self.connect_config
-            && let found = connect_config.resolve().await
-            && !found.is_empty()
-        {
-            *self.addresses.lock() = found;
+        if let Some(ConnectConfig { hosts, .. }) = &self.connect_config {
+            hosts.refresh(dns::lookup, |found| *self.addresses.lock() = found).await;
         }
     }
 

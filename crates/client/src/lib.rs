@@ -42,6 +42,8 @@
 pub mod client;
 mod connections;
 pub mod context;
+#[doc(hidden)]
+pub mod dns;
 mod endpoint;
 mod happy_eyeballs;
 mod ids;

@@ -1,21 +1,14 @@
-//! The client's use of the operating system: name resolution, credential files and randomness.
+//! The client's use of the operating system: credential files and randomness.
 //! A simulated client is given these inputs, and never calls this module.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::time::Duration;
 
 use chinwag_protocol::{EndpointKind, TlsIdentity};
-use futures_util::future::join_all;
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
+use crate::dns::HostNames;
 use crate::{SetupError, TlsFiles};
-
-/// The timeout for resolving a name again.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The files with which a client authenticates. See [`Client::connect_as`](crate::Client::connect_as).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,34 +65,8 @@ fn parse_file<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(path: 
 /// runs.
 #[derive(Debug)]
 pub(crate) struct ConnectConfig {
-    /// A comma-separated list of `HOST:PORT`.
-    pub(crate) nodes: String,
+    pub(crate) hosts: HostNames,
     pub(crate) identity: ClientIdentity,
-}
-
-impl ConnectConfig {
-    /// Resolves the names, skipping those that fail unless all do. Blocks.
-    pub(crate) fn resolve_blocking(&self) -> Result<Vec<SocketAddr>, SetupError> {
-        if let Some(url) = self.names().find(|name| name.contains("://")) {
-            return Err(SetupError::Url(url.to_owned()));
-        }
-        let (found, failed): (Vec<_>, Vec<_>) =
-            self.names().map(str::to_socket_addrs).partition(Result::is_ok);
-        match failed.into_iter().find_map(Result::err) {
-            Some(error) if found.is_empty() => Err(SetupError::Resolve(self.nodes.clone(), error)),
-            _ => Ok(found.into_iter().flatten().flatten().collect()),
-        }
-    }
-
-    /// Resolves the names without blocking. Returns no addresses if none of the names resolves.
-    pub(crate) async fn resolve(&self) -> Vec<SocketAddr> {
-        let found = join_all(self.names().map(|name| timeout(RESOLVE_TIMEOUT, lookup_host(name)))).await;
-        found.into_iter().flatten().flatten().flatten().collect()
-    }
-
-    fn names(&self) -> impl Iterator<Item = &str> {
-        self.nodes.split(',').map(str::trim)
-    }
 }
 
 pub(crate) fn random<const N: usize>() -> [u8; N] {

@@ -12,8 +12,10 @@ mod cluster;
 mod connection;
 mod cors;
 mod credentials;
+mod duration;
 mod idempotency;
 mod inspect;
+mod json_limits;
 mod keys;
 mod memory;
 mod multi_key;
@@ -27,6 +29,7 @@ mod routes;
 #[cfg(test)]
 mod tests;
 mod typed;
+mod write_headers;
 
 pub(crate) use connection::serve;
 pub use problem::{ErrorDescription, error_codes};

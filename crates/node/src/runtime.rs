@@ -160,8 +160,7 @@ pub fn timed_runtime(idle_timer: &Arc<IdleTimer>) -> io::Result<Runtime> {
     Builder::new_current_thread()
         .enable_all()
         .thread_name("chinwag-reader")
-        // One further thread keeps a hung disk from delaying DNS lookups.
-        .max_blocking_threads(READERS_MAX + 1)
+        .max_blocking_threads(READERS_MAX)
         .thread_keep_alive(READER_IDLE_TIMEOUT)
         .on_thread_park(move || on_park.start())
         .on_thread_unpark(move || on_unpark.stop())

@@ -49,13 +49,17 @@ impl WriteScope {
 
     /// Returns the scope of a write or a delete of a register.
     pub const fn of_register_change(condition: Option<&Expectation>) -> Self {
-        if condition.is_some() { Self::Seen } else { Self::Any }
+        if matches!(condition, None | Some(Expectation::Present)) { Self::Any } else { Self::Seen }
     }
 
     /// Returns the scope of a list of operations on a register. Any other condition than the version can hold again after
     /// newer writes.
     pub const fn of_register_list(condition: Option<&Expectation>) -> Self {
-        if matches!(condition, Some(Expectation::Version(_))) { Self::Seen } else { Self::Any }
+        if matches!(condition, Some(Expectation::Version(_) | Expectation::AnyVersion(_))) {
+            Self::Seen
+        } else {
+            Self::Any
+        }
     }
 }
 

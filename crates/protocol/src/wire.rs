@@ -27,7 +27,10 @@ use crate::listing::{
 };
 use crate::metrics::Metric;
 pub use crate::put::{Mutation, PutRequest};
-use crate::register::{OperationId, RegisterOperation, RegisterRequest, RegisterResponse};
+use crate::register::{
+    Expectation, OperationId, RegisterList, RegisterOperation, RegisterRequest, RegisterResponse,
+    RegisterUpdate,
+};
 use crate::session::WireSessionToken;
 use crate::sizes::ClusterSizes;
 use crate::staleness::{MaxStaleness, Staleness};
@@ -266,6 +269,14 @@ impl Request {
             Self::Announce(_) => Some(Capability::Announcements),
             Self::BeginErasure | Self::Erase(_) => Some(Capability::Erasure),
             Self::Init => Some(Capability::Init),
+            Self::Register(RegisterRequest {
+                operation:
+                    RegisterOperation::RegisterUpdate(RegisterUpdate { expect, .. })
+                    | RegisterOperation::Apply(RegisterList { expect, .. }),
+                ..
+            }) if matches!(expect, Some(Expectation::Present | Expectation::AnyVersion(_))) => {
+                Some(Capability::BroadExpectations)
+            }
             Self::Sync { .. } => Some(Capability::Sync),
             Self::AcceptLostPartitions { .. } => Some(Capability::LostDirectories),
             Self::Put(PutRequest { mutation: Mutation::PutSiblings { .. }, .. }) => {

@@ -8,19 +8,19 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use chinwag_client::dns::{self, Lookup};
 use chinwag_node::Node;
-use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::addresses::LastResolution;
 use crate::reachability::{is_local, source_address};
 
-/// The timeout for one DNS lookup.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The interval between lookups while all seeds resolve.
+/// How long a starting node waits for the first answers. A later answer takes effect when it arrives.
+const STARTUP_WAIT: Duration = Duration::from_secs(2);
+/// The interval between the lookups of a name that has an address.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval between lookups while a seed, or at startup the advertised name, has no address.
+/// The interval between the lookups of a name that has no address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// An address that only the default route matches (RFC 5737).
 const REMOTE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
@@ -32,7 +32,13 @@ pub struct AddressResolver {
     pub seeds: Vec<String>,
     advertised: Option<String>,
     listen: SocketAddr,
-    /// The addresses of each name. They are sorted, so that all nodes pick the same first address.
+    lookup: Lookup,
+    /// The lookups that are scheduled or running: one for each name in `pending`.
+    lookups: JoinSet<(String, io::Result<Vec<SocketAddr>>)>,
+    pending: BTreeSet<String>,
+    /// The last answer for each name. The addresses are sorted, so that all nodes pick the same first one.
+    answers: BTreeMap<String, BTreeSet<SocketAddr>>,
+    /// The answers after [`replace_own_loopback`](Self::replace_own_loopback).
     resolved: BTreeMap<String, BTreeSet<SocketAddr>>,
     /// The addresses last passed to the node.
     applied_seeds: Option<Vec<Option<SocketAddr>>>,
@@ -48,19 +54,40 @@ impl AddressResolver {
         listen: SocketAddr,
         last: Option<LastResolution>,
     ) -> Self {
+        Self::resolve_with(dns::lookup, seeds, advertised, listen, last).await
+    }
+
+    async fn resolve_with(
+        lookup: Lookup,
+        seeds: Vec<String>,
+        advertised: Option<String>,
+        listen: SocketAddr,
+        last: Option<LastResolution>,
+    ) -> Self {
         let port = advertised.as_ref().and_then(|name| name.rsplit_once(':')?.1.parse().ok());
         let mut resolver = Self {
             seeds,
             advertised,
             listen,
+            lookup,
+            lookups: JoinSet::new(),
+            pending: BTreeSet::new(),
+            answers: BTreeMap::new(),
             resolved: BTreeMap::new(),
             applied_seeds: None,
             applied_advertised: last.and_then(LastResolution::usable_ip).zip(port).map(SocketAddr::from),
         };
-        resolver.refresh().await;
+        let first_answers = async {
+            while resolver.names().any(|name| !resolver.answers.contains_key(name)) {
+                resolver.next_answer().await;
+            }
+        };
+        if timeout(STARTUP_WAIT, first_answers).await.is_err() {
+            let names = Vec::from_iter(resolver.names().filter(|name| !resolver.answers.contains_key(*name)));
+            tracing::warn!(?names, "the name server has not answered yet");
+        }
         while resolver.advertised.is_some() && resolver.advertised().is_none() {
-            sleep(RETRY_INTERVAL).await;
-            resolver.refresh().await;
+            resolver.next_answer().await;
         }
         Self { applied_advertised: resolver.advertised(), ..resolver }
     }
@@ -76,11 +103,9 @@ impl AddressResolver {
 
     /// Returns the address to advertise to peers. Of several addresses, this machine's own is preferred.
     pub fn advertised(&self) -> Option<SocketAddr> {
-        let found = self.resolved.get(self.advertised.as_ref()?)?;
-        found
-            .iter()
-            .find(|address| is_local(address.ip()))
-            .or_else(|| found.first())
+        self.resolved
+            .get(self.advertised.as_ref()?)
+            .and_then(|found| found.iter().find(|address| is_local(address.ip())).or_else(|| found.first()))
             .copied()
             .or(self.applied_advertised)
     }
@@ -102,32 +127,52 @@ impl AddressResolver {
                 node.advertise(address).await;
                 self.applied_advertised = Some(address);
             }
-            sleep(if seeds.contains(&None) { RETRY_INTERVAL } else { REFRESH_INTERVAL }).await;
-            self.refresh().await;
+            self.next_answer().await;
         }
     }
 
-    /// Resolves all names concurrently. Logs a warning when a name first fails to resolve.
-    async fn refresh(&mut self) {
-        let mut lookups = JoinSet::new();
+    fn names(&self) -> impl Iterator<Item = &String> {
+        self.seeds.iter().chain(&self.advertised)
+    }
+
+    /// Schedules a lookup of each name that has none, and records the first answer that arrives. Cancel-safe.
+    async fn next_answer(&mut self) {
+        for name in Vec::from_iter(self.names().cloned()) {
+            if self.pending.insert(name.clone()) {
+                let delay = match self.answers.get(&name) {
+                    None => Duration::ZERO,
+                    Some(found) if found.is_empty() => RETRY_INTERVAL,
+                    Some(_) => REFRESH_INTERVAL,
+                };
+                let lookup = self.lookup;
+                self.lookups.spawn(async move {
+                    sleep(delay).await;
+                    (name.clone(), lookup(name).await)
+                });
+            }
+        }
+        let Some(joined) = self.lookups.join_next().await else { return std::future::pending().await };
+        let (name, found) = joined.expect("a lookup neither panics nor is aborted");
+        self.pending.remove(&name);
+        self.record(name, found);
+    }
+
+    /// Records an answer. Of IPv4 and IPv6 addresses, only those of this node's IP version count. Logs a warning when a
+    /// name first fails to resolve.
+    fn record(&mut self, name: String, found: io::Result<Vec<SocketAddr>>) {
+        if let Err(reason) = &found
+            && self.answers.get(&name).is_none_or(|it| !it.is_empty())
+        {
+            let role =
+                if self.advertised.as_ref() == Some(&name) { "the advertised name" } else { "a seed node" };
+            tracing::warn!(%name, %reason, "cannot resolve {role}; retrying");
+        }
         // A node on `[::]` may advertise an IPv4 address, by which it must recognize itself among the seeds.
         let own = self.advertised.as_ref().and_then(|text| text.parse().ok()).unwrap_or(self.listen);
-        for name in self.seeds.iter().chain(&self.advertised).cloned() {
-            lookups.spawn(async move { (addresses_of(&name, own).await, name) });
-        }
-        while let Some(Ok((found, name))) = lookups.join_next().await {
-            if let Err(reason) = &found
-                && self.resolved.get(&name).is_none_or(|it| !it.is_empty())
-            {
-                let role = if self.advertised.as_ref() == Some(&name) {
-                    "the advertised name"
-                } else {
-                    "a seed node"
-                };
-                tracing::warn!(%name, %reason, "cannot resolve {role}; retrying");
-            }
-            self.resolved.insert(name, found.unwrap_or_default());
-        }
+        let (same_version, others): (BTreeSet<_>, _) =
+            found.into_iter().flatten().partition(|address| address.is_ipv4() == own.is_ipv4());
+        self.answers.insert(name, if same_version.is_empty() { others } else { same_version });
+        self.resolved = self.answers.clone();
         self.replace_own_loopback();
     }
 
@@ -163,35 +208,60 @@ impl AddressResolver {
     }
 }
 
-/// Resolves `name`. If it has both IPv4 and IPv6 addresses, returns only those of the same IP version as
-/// `own`.
-async fn addresses_of(name: &str, own: SocketAddr) -> io::Result<BTreeSet<SocketAddr>> {
-    let (same_version, others): (BTreeSet<_>, _) = timeout(LOOKUP_TIMEOUT, lookup_host(name))
-        .await??
-        .partition(|address| address.is_ipv4() == own.is_ipv4());
-    Ok(if same_version.is_empty() { others } else { same_version })
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use super::*;
 
-    #[tokio::test]
-    async fn last_address_stands_in_for_a_missing_record_and_for_the_hosts_file() {
-        let name = "a.invalid:7001".to_owned();
-        let own: SocketAddr = "203.0.113.7:7001".parse().unwrap();
-        let last = Some(LastResolution::new(own.ip()));
-        let mut resolver = AddressResolver::resolve(
-            vec![name.clone()],
-            Some(name.clone()),
-            "0.0.0.0:7001".parse().unwrap(),
-            last,
-        )
-        .await;
-        assert_eq!(resolver.advertised(), Some(own));
+    const OWN: &str = "203.0.113.7:7001";
 
-        resolver.resolved.insert(name, ["127.0.1.1:7001".parse().unwrap()].into());
-        resolver.replace_own_loopback();
-        assert_eq!((resolver.advertised(), resolver.seeds()), (Some(own), vec![Some(own)]));
+    async fn resolve(lookup: Lookup, seeds: &[&str], has_run_before: bool) -> AddressResolver {
+        let last = has_run_before.then(|| LastResolution::new(OWN.parse::<SocketAddr>().unwrap().ip()));
+        let seeds = seeds.iter().map(ToString::to_string).collect();
+        let listen = "0.0.0.0:7001".parse().unwrap();
+        AddressResolver::resolve_with(lookup, seeds, Some("own:7001".to_owned()), listen, last).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_address_stands_in_for_a_missing_record_and_for_the_hosts_file() {
+        let missing: Lookup = |_| Box::pin(async { Err(io::ErrorKind::NotFound.into()) });
+        let mut resolver = resolve(missing, &["own:7001", "alias:7001"], true).await;
+        let own = OWN.parse().ok();
+        assert_eq!(resolver.advertised(), own);
+
+        for name in ["own:7001", "alias:7001"] {
+            resolver.record(name.to_owned(), Ok(vec!["127.0.1.1:7001".parse().unwrap()]));
+        }
+        assert_eq!((resolver.advertised(), resolver.seeds()), (own, vec![own, own]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_answer_counts_and_a_silent_name_is_looked_up_only_once() {
+        static SILENT_LOOKUPS: AtomicUsize = AtomicUsize::new(0);
+        let slow: Lookup = |name| {
+            Box::pin(async move {
+                if name == "silent:7001" {
+                    SILENT_LOOKUPS.fetch_add(1, Ordering::Relaxed);
+                    std::future::pending::<()>().await;
+                }
+                sleep(10 * STARTUP_WAIT).await;
+                Ok(vec![OWN.parse().unwrap()])
+            })
+        };
+        let mut resolver = resolve(slow, &["silent:7001", "slow:7001"], false).await;
+        // The run loop of a node cancels the wait at each signal.
+        for _ in 0..100 {
+            timeout(Duration::from_secs(1), resolver.next_answer()).await.ok();
+        }
+        let own = OWN.parse().ok();
+        assert_eq!((resolver.advertised(), resolver.seeds()), (own, vec![None, own]));
+        assert_eq!(SILENT_LOOKUPS.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restart_does_not_wait_for_a_silent_name_server() {
+        let resolver = resolve(|_| Box::pin(std::future::pending()), &["seed:7001"], true).await;
+        assert_eq!((resolver.advertised(), resolver.seeds()), (OWN.parse().ok(), vec![None]));
     }
 }

@@ -36,6 +36,8 @@ pub enum Capability {
     LostDirectories,
     /// A node syncs its writes on request.
     Sync,
+    /// A change of a register can expect any value, or one of several versions.
+    BroadExpectations,
 }
 
 impl Capability {
@@ -52,7 +54,7 @@ impl Capability {
             | Self::Announcements
             | Self::Erasure
             | Self::Sizes => ClusterVersion::V0_5,
-            Self::Init | Self::LostDirectories | Self::Sync => ClusterVersion::V0_6,
+            Self::Init | Self::LostDirectories | Self::Sync | Self::BroadExpectations => ClusterVersion::V0_6,
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::cli::failure::{CliError, Exit, SignalError};
 use crate::cli::output;
 use crate::cli::output::table::{Align, table};
 use crate::cli::request::read_failed;
+use crate::cli::signals::interrupt_signal;
 
 /// List the cluster's members and their states
 ///
@@ -50,7 +51,7 @@ impl MembersCommand {
             let client = self.connection.first_node_client()?;
             let result = tokio::select! {
                 biased;
-                interrupted = tokio::signal::ctrl_c() => Ok(interrupted.map_err(SignalError)?),
+                interrupted = interrupt_signal() => Ok(interrupted.map_err(SignalError)?),
                 result = watch_changes(&client, self.output.json) => result,
             };
             client.close().await;

@@ -16,6 +16,7 @@ use crate::cli::input::{InputLine, PromptInput};
 use crate::cli::output;
 use crate::cli::output::text::counted;
 use crate::cli::request::read_failed;
+use crate::cli::signals::interrupt_signal;
 
 /// Open an interactive prompt
 ///
@@ -122,6 +123,6 @@ async fn run_unless_interrupted(
     tokio::select! {
         biased;
         result = session.run(command) => result,
-        Ok(()) = tokio::signal::ctrl_c() => Err(ConsoleError::Interrupted { is_write }),
+        Ok(()) = interrupt_signal() => Err(ConsoleError::Interrupted { is_write }),
     }
 }

@@ -148,6 +148,7 @@ pub(crate) fn addresses(http: Option<SocketAddr>, resp: Option<SocketAddr>) -> V
 impl GatewayCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         super::panics::exit_on_panic();
+        let mut signals = ServerSignals::new().map_err(SignalError)?;
         let log = Logger::start(
             self.log.as_deref().unwrap_or("info"),
             self.log_format.unwrap_or_default(),
@@ -159,7 +160,6 @@ impl GatewayCommand {
             GatewayListener::bind(&addresses, self.http_cert.as_deref().zip(self.http_key.as_deref()))?;
         let client = self.connection.client()?;
         let urls = listener.urls().join(", ");
-        let mut signals = ServerSignals::new().map_err(SignalError)?;
         let follower = PolicyFollower::start(self.connection.client()?).await;
         let authorizer = follower.authorizer();
         let follower = tokio::spawn(follower.run());
@@ -169,15 +169,19 @@ impl GatewayCommand {
             resp_address: self.resp_advertise,
             connections_max: connection_limit(self.connections_max)?,
         };
+        signals.mark_started();
         let gateway = listener.serve(options.into_settings(client.clone(), authorizer));
         output::print(&format!("gateway serves {urls}\n"))?;
-        if let Err(error) = client.admin().ready().await {
-            tracing::warn!(
-                %error,
-                hint = error.hint(),
-                "the cluster is not ready; each request will try to connect again"
-            );
-        }
+        let probe = client.clone();
+        tokio::spawn(async move {
+            if let Err(error) = probe.admin().ready().await {
+                tracing::warn!(
+                    %error,
+                    hint = error.hint(),
+                    "the cluster is not ready; each request will try to connect again"
+                );
+            }
+        });
         while let action @ (ServerAction::Reload | ServerAction::Refresh) = signals.next().await {
             if action == ServerAction::Reload
                 && let Err(error) = log.reopen(self.log_file.as_deref())

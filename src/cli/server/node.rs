@@ -232,6 +232,7 @@ impl NodeCommand {
         self,
         runtime: &NodeRuntime,
     ) -> Result<(NodeProcess, ServerSignals, WalAppender), CliError> {
+        let signals = ServerSignals::new().map_err(NodeCommandError::Signal)?;
         let initial_settings = self.settings()?;
         let mut settings = initial_settings.clone();
         let log = Logger::start(
@@ -275,9 +276,7 @@ impl NodeCommand {
         let startup_config = config.clone();
         let node =
             Node::start(config, &secret_file.secret, environment).await.map_err(NodeCommandError::from)?;
-        // Install the signal handlers before announcing the node: a script that reads the announcement may
-        // stop the node at once, and the shutdown must be clean.
-        let signals = ServerSignals::new().map_err(NodeCommandError::Signal)?;
+        signals.mark_started();
         persist_addresses(&directory, &startup_config, settings.advertise, &node);
         announce(&startup_config, &node, listener.as_ref(), &directory, is_new);
         let address = listen_address(&startup_config, &node);

@@ -14,6 +14,7 @@ use super::{
 };
 #[cfg(doc)]
 use crate::ErrorCode;
+use crate::dns::HostNames;
 use crate::system::{self, ClientIdentity, ConnectConfig};
 
 /// Longer than the time for which a node waits for its peers' copies of the policy and for their confirmations.
@@ -40,9 +41,8 @@ impl Client {
     /// # }
     /// ```
     pub fn connect_as(nodes: &str, identity: ClientIdentity) -> Result<Self, SetupError> {
-        let config = ConnectConfig { nodes: nodes.to_owned(), identity };
-        let mut connections =
-            bind_connections(&config.resolve_blocking()?, &config.identity.tls_identity()?)?;
+        let config = ConnectConfig { hosts: HostNames::resolve_blocking(nodes)?, identity };
+        let mut connections = bind_connections(&config.hosts.addresses(), &config.identity.tls_identity()?)?;
         connections.connect_config = Some(config);
         Ok(Self::with_transport(Transport::Quic(connections.into())))
     }

@@ -187,7 +187,7 @@ pub(super) async fn repeat_while_transient<T, F: Future<Output = Result<T, Reque
 }
 
 /// Fails if the node at `address` could not decode `request`, and would close the connection.
-fn check_supported(
+pub(super) fn check_supported(
     request: &Request,
     address: SocketAddr,
     connection: &quinn::Connection,

@@ -21,7 +21,7 @@ use chinwag_protocol::wire::{ErrorResponse, Request, Response};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::failover::{RESPONSE_GRACE, decode_response, send_in_process, send_queue_error};
+use super::failover::{RESPONSE_GRACE, check_supported, decode_response, send_in_process, send_queue_error};
 use super::{Client, RequestError, Transport, to_timeout_ms, unexpected_response};
 #[cfg(doc)]
 use crate::ErrorCode;
@@ -603,6 +603,7 @@ async fn call_node(
     attempt_timeout: Duration,
 ) -> Result<Response, RequestError> {
     let address = node.address;
+    check_supported(request, address, &node.connection)?;
     let deadline = Instant::now() + attempt_timeout + RESPONSE_GRACE;
     let error = match timeout_at(deadline, node.caller.request_by(request, deadline)).await {
         Ok(Ok(response)) => return decode_response(&response),

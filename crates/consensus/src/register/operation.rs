@@ -30,6 +30,10 @@ pub enum Expectation {
     Value(Bytes),
     /// The register has a value with exactly this version.
     Version(RegisterVersion),
+    /// The register has a value. The node that receives the change must run release 0.6 or later.
+    Present,
+    /// The register has a value with one of these versions. The node that receives the change must run release 0.6 or later.
+    AnyVersion(Vec<RegisterVersion>),
 }
 
 impl Expectation {
@@ -39,6 +43,8 @@ impl Expectation {
             Self::Absent => current.is_none(),
             Self::Value(value) => current.is_some_and(|current| current.value == *value),
             Self::Version(version) => current.is_some_and(|current| current.version == *version),
+            Self::Present => current.is_some(),
+            Self::AnyVersion(versions) => current.is_some_and(|current| versions.contains(&current.version)),
         }
     }
 }

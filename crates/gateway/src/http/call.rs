@@ -17,16 +17,19 @@ use chinwag_client::admin::BucketKind;
 use chinwag_protocol::auth::{AccessLevel, Permission, Principal};
 use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge};
 use chinwag_protocol::stall::{UNREAD_MAX, WriteScope};
+use chinwag_protocol::typed::OPERATIONS_MAX;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as HttpBody;
-use hyper::http::HeaderName;
 use hyper::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
+use hyper::http::{HeaderMap, HeaderName};
 use parking_lot::Mutex;
 use percent_encoding::{percent_decode, percent_decode_str};
+use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
+use super::json_limits;
 use super::memory::{reserve, reserve_for_head, reserve_for_watch};
 use super::parameters::{Parameter, ParameterLocation};
 use super::problem::{Code, Problem};
@@ -155,11 +158,7 @@ impl ApiCall {
     /// that was issued for something else, because the remedy is the same.
     pub(crate) fn opaque_header<T: FromStr>(&self, name: &HeaderName) -> Result<Option<T>, Problem> {
         let parsed = self.header::<String>(name)?.map(|it| it.parse()).transpose();
-        parsed.map_err(|_malformed| {
-            Problem::new(Code::Refused, format!("the header `{name}` is malformed")).with_hint(
-                "send the value exactly as an earlier response returned it, including the quotes around an ETag",
-            )
-        })
+        parsed.map_err(|_malformed| malformed_header(name))
     }
 
     /// Moves this request from the memory for requests to that for waiting watches, so that it causes no rejection of a get or put.
@@ -310,9 +309,14 @@ impl ApiCall {
         Some(percent_decode_str(&value.unwrap_or_default().replace('+', " ")).collect())
     }
 
-    /// Parses the body as JSON. The `Content-Type` is required, because a cross-origin page cannot make a
-    /// browser send that type without a CORS preflight.
-    pub(crate) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, Problem> {
+    /// Parses a JSON body that is not a long list.
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        self.json_list(OPERATIONS_MAX)
+    }
+
+    /// Parses a JSON body, which may be a list of up to `length_max` items. The `Content-Type` is required, because a
+    /// cross-origin page cannot make a browser send that type without a CORS preflight.
+    pub(crate) fn json_list<T: DeserializeOwned>(&self, length_max: usize) -> Result<T, Problem> {
         if !self.header::<String>(&CONTENT_TYPE)?.is_some_and(|content_type| {
             content_type
                 .split(';')
@@ -322,8 +326,12 @@ impl ApiCall {
             return Err(Problem::new(Code::Invalid, "the request body is not declared as JSON")
                 .with_hint("send the header `Content-Type: application/json`"));
         }
-        serde_json::from_slice(&self.body)
-            .map_err(|error| Problem::new(Code::Invalid, format!("invalid JSON body: {error}")))
+        let invalid = |error| Problem::new(Code::Invalid, format!("invalid JSON body: {error}"));
+        json_limits::check(&self.body, length_max).map_err(|error| match error.is_data() {
+            true => invalid(error).with_hint("split the request into several smaller ones"),
+            false => invalid(error),
+        })?;
+        serde_json::from_slice(&self.body).map_err(invalid)
     }
 
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
@@ -343,7 +351,11 @@ impl ApiCall {
         }
     }
 
-    /// Returns the items of a comma-separated header.
+    pub(crate) fn headers(&self) -> &HeaderMap {
+        &self.head.headers
+    }
+
+    /// Returns the items of a comma-separated header. A header that is not ASCII has one empty item.
     pub(crate) fn header_items(&self, name: HeaderName) -> impl Iterator<Item = &str> {
         self.head
             .headers
@@ -352,6 +364,13 @@ impl ApiCall {
             .flat_map(|value| value.to_str().unwrap_or_default().split(','))
             .map(str::trim)
     }
+}
+
+/// Returns the error for a header that should have come from an earlier response.
+pub(crate) fn malformed_header(name: &HeaderName) -> Problem {
+    Problem::new(Code::Refused, format!("the header `{name}` is malformed")).with_hint(
+        "send the value exactly as an earlier response returned it, including the quotes around an ETag",
+    )
 }
 
 /// Returns the error for a query parameter that is not among `known`. If the name is one that other stores

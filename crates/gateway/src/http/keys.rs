@@ -1,6 +1,5 @@
 //! Handlers for `GET`, `PUT` and `DELETE` of one key, for each kind of bucket.
 
-use std::str::FromStr;
 use std::time::Duration;
 
 use axum_core::response::{IntoResponse, Response};
@@ -11,9 +10,9 @@ use chinwag_client::{Client, Context, GetResult, MaxStaleness, Session, TIMEOUT_
 use chinwag_protocol::stall::WriteScope;
 use hyper::http::header::{CONTENT_TYPE, IF_NONE_MATCH};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use serde::Deserialize;
 
 use super::call::{ApiCall, HandlerResult};
+use super::duration::{MaxStalenessParameter, TimeoutParameter, TtlParameter};
 use super::problem::{Code, Problem};
 use super::register_change::{ChangeHeaders, DecidedChange, unsupported_header};
 use super::response::{EntityTag, json, set_header, with_etag};
@@ -25,79 +24,12 @@ const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
 const SIBLING_COUNT: HeaderName = HeaderName::from_static("chinwag-sibling-count");
 const STALENESS_BOUND_MS: HeaderName = HeaderName::from_static("chinwag-staleness-bound-ms");
 const TTL_MS: HeaderName = HeaderName::from_static("chinwag-ttl-ms");
-/// Longer timeouts are clamped to this value.
-const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The client and the optional session through which a request is sent.
 pub(crate) struct BucketClient {
     pub(crate) client: Client,
     pub(crate) session: Option<Box<Session>>,
     pub(crate) kind: BucketKind,
-}
-
-/// A duration in whole seconds or milliseconds, in the format that the OpenAPI document specifies.
-pub(crate) struct DurationParameter(pub(crate) Duration);
-
-impl FromStr for DurationParameter {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let count = |unit| text.strip_suffix(unit)?.parse().ok().filter(|count| (1..100_000).contains(count));
-        let timeout = count("ms").map(Duration::from_millis).or_else(|| count("s").map(Duration::from_secs));
-        timeout
-            .map(|duration| Self(TIMEOUT_MAX.min(duration)))
-            .ok_or("expected 1 to 99999 seconds or milliseconds, such as 2s or 500ms")
-    }
-}
-
-/// A time to live, such as `30m`, or `off`.
-#[derive(Debug, Deserialize)]
-#[serde(try_from = "String")]
-pub(crate) struct TtlParameter(pub(crate) Expiry);
-
-impl FromStr for TtlParameter {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Self(parse_duration_or_off(text)?.map_or(Expiry::Never, Expiry::After)))
-    }
-}
-
-impl TryFrom<String> for TtlParameter {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-/// A maximum staleness, such as `500ms`, or `off`.
-struct MaxStalenessParameter(MaxStaleness);
-
-impl FromStr for MaxStalenessParameter {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Self(parse_duration_or_off(text)?.map_or(MaxStaleness::Off, MaxStaleness::Bound)))
-    }
-}
-
-/// Parses a positive duration with one unit. Returns `None` for `off`.
-fn parse_duration_or_off(text: &str) -> Result<Option<Duration>, &'static str> {
-    const UNITS_MS: [(&str, u64); 5] =
-        [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-    if text == "off" {
-        return Ok(None);
-    }
-    let in_unit = |(unit, unit_ms)| {
-        let count =
-            text.strip_suffix(unit)?.parse().ok().filter(|count| (1..10_u64.pow(13)).contains(count))?;
-        Some(Some(Duration::from_millis(u64::saturating_mul(count, unit_ms))))
-    };
-    UNITS_MS
-        .into_iter()
-        .find_map(in_unit)
-        .ok_or("expected a positive whole number with the unit ms, s, m, h or d, such as 30m, or `off`")
 }
 
 /// Returns the maximum staleness that the query asks for.
@@ -107,7 +39,7 @@ pub(crate) fn max_staleness(call: &ApiCall) -> Result<MaxStaleness, Problem> {
 
 /// Returns the time that the cluster may take for one request.
 pub(crate) async fn timeout(call: &ApiCall) -> Result<Duration, Problem> {
-    call.remaining(call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |DurationParameter(duration)| duration))
+    call.remaining(call.query("timeout")?.map_or(TIMEOUT_DEFAULT, |TimeoutParameter(duration)| duration))
         .await
 }
 

@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::call::{ApiCall, HandlerResult};
-use super::keys::{DurationParameter, SESSION, TtlParameter, client_for, max_staleness, timeout};
+use super::duration::{TtlParameter, WaitParameter};
+use super::keys::{SESSION, client_for, max_staleness, timeout};
 use super::memory::read_within_memory;
 use super::problem::{Code, Problem};
 use super::register_change::{ChangeHeaders, DecidedChange, unsupported_header};
@@ -34,6 +35,8 @@ const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering")
 /// How long a watch waits by default before it reports that nothing has changed. It is shorter than the usual
 /// proxy timeouts.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
+/// The shortest interval between the empty events of an idle stream.
+const STREAM_WAIT_MIN: Duration = Duration::from_secs(1);
 const BATCH_KEYS_MAX: usize = 1000;
 /// A batch get reads no more keys once its response reaches this size.
 const BATCH_GET_BYTES: usize = 4 << 20;
@@ -87,15 +90,7 @@ async fn sessionless_client(call: &ApiCall) -> Result<(Client, BucketKind), Prob
 }
 
 fn parse_batch<T: serde::de::DeserializeOwned>(call: &ApiCall) -> Result<Vec<T>, Problem> {
-    let Batch(items) = call.json()?;
-    if items.len() > BATCH_KEYS_MAX {
-        return Err(Problem::new(
-            Code::Invalid,
-            format!("the batch exceeds the limit of {BATCH_KEYS_MAX} keys"),
-        )
-        .with_hint("split the batch into several requests"));
-    }
-    Ok(items)
+    call.json_list(BATCH_KEYS_MAX).map(|Batch(items)| items)
 }
 
 /// Fails once the batch's timeout has passed. Each item has a timeout of its own, so a long batch would otherwise outlast its client,
@@ -189,9 +184,6 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
     let puts = parse_batch(&call)?;
     let (client, kind) = sessionless_client(&call).await?;
     let headers = ChangeHeaders::from_call(&call)?;
-    if let Some(header) = headers.register_header() {
-        return Err(Problem::new(Code::Refused, format!("a batch does not support {header}")));
-    }
     let expiry = call.query("ttl")?.map(|TtlParameter(expiry)| expiry);
     let (call, headers) = (&call, &headers);
     let prepare = |Put { key, value, context }| -> Result<BoxFuture<'_, _>, Problem> {
@@ -241,10 +233,7 @@ pub(crate) async fn put(call: ApiCall) -> HandlerResult {
 }
 
 pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
-    let wait = match call.query_bytes("wait").as_deref() {
-        Some(b"0" | b"0s" | b"0ms") => Duration::ZERO,
-        _ => call.query("wait")?.map_or(WAIT_DEFAULT, |DurationParameter(duration)| duration),
-    };
+    let wait = call.query("wait")?.map_or(WAIT_DEFAULT, |WaitParameter(duration)| duration);
     let (client, _kind) = sessionless_client(&call).await?;
     let keys = match (call.query_bytes("key"), call.query_bytes("prefix")) {
         (Some(key), None) => KeySelector::One(key),
@@ -273,7 +262,7 @@ pub(crate) async fn watch(call: ApiCall) -> HandlerResult {
     };
     let rest = stream::unfold(first.is_ok().then_some((call, watch)), move |state| async move {
         let (call, mut watch) = state?;
-        let changes = poll(&call, &mut watch, wait).await;
+        let changes = poll(&call, &mut watch, wait.max(STREAM_WAIT_MIN)).await;
         Some((format_event(&changes), changes.is_ok().then_some((call, watch))))
     });
     let events = stream::iter([format_event(&first)]).chain(rest).map(Ok::<_, Infallible>);

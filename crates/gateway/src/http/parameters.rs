@@ -1,5 +1,7 @@
 //! The descriptions of the parameters and headers that several routes share.
 
+use super::duration::duration_pattern;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ParameterLocation {
@@ -36,7 +38,7 @@ pub(crate) const fn parameter(
 
 pub(crate) const TEXT_SCHEMA: &str = r#"{"type": "string"}"#;
 pub(crate) const DURATION_OR_OFF_SCHEMA: &str =
-    r#"{"type": "string", "pattern": "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$"}"#;
+    concat!(r#"{"type": "string", "pattern": "^(off|"#, duration_pattern!(), r#")$"}"#);
 pub(crate) const FLAG_SCHEMA: &str = r#"{"type": "boolean", "default": false}"#;
 const ETAG_SCHEMA: &str = r#"{"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}"#;
 
@@ -69,7 +71,7 @@ pub(crate) const CONSISTENCY: Parameter = parameter(
 pub(crate) const TIMEOUT: Parameter = parameter(
     ParameterLocation::Query,
     "timeout",
-    r#"{"type": "string", "pattern": "^[1-9][0-9]{0,4}m?s$", "default": "5s"}"#,
+    concat!(r#"{"type": "string", "default": "5s", "pattern": "^"#, duration_pattern!(), r#"$"}"#),
     "The request timeout, such as `500ms` or `2s`. A timeout above 60 seconds is reduced to 60 seconds.",
 );
 pub(crate) const STRICT: Parameter = parameter(

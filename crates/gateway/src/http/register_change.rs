@@ -9,7 +9,7 @@ use chinwag_protocol::stall::WriteScope;
 use hyper::http::HeaderName;
 use hyper::http::header::{IF_MATCH, IF_NONE_MATCH};
 
-use super::call::ApiCall;
+use super::call::{ApiCall, malformed_header};
 use super::idempotency::IdempotencyKey;
 use super::problem::{Code, Problem};
 use super::response::{EntityTag, with_etag};
@@ -45,10 +45,9 @@ pub(crate) enum DecidedChange<T> {
 
 impl ChangeHeaders {
     pub(crate) fn from_call(call: &ApiCall) -> Result<Self, Problem> {
-        let expect = match (call.opaque_header(&IF_MATCH)?, call.header::<String>(&IF_NONE_MATCH)?.as_deref())
-        {
+        let expect = match (if_match(call)?, call.header::<String>(&IF_NONE_MATCH)?.as_deref()) {
             (None, None) => None,
-            (Some(EntityTag(version)), None) => Some(Expectation::Version(version)),
+            (Some(expect), None) => Some(expect),
             (None, Some("*")) => Some(Expectation::Absent),
             (Some(_), Some("*")) => {
                 return Err(Problem::new(
@@ -68,8 +67,9 @@ impl ChangeHeaders {
         };
         let age = call.header::<u32>(&RETRY_AGE)?.map(|millis| Duration::from_millis(millis.into()));
         let retry = match (IdempotencyKey::of(call)?, call.opaque_header(&OPERATION)?) {
-            (Some(key), _) => RetryIdentity::Keyed { key, age },
-            (None, Some(id)) => RetryIdentity::Operation(id),
+            // The id of a keyed attempt contains the key's fingerprint, so the id honors both headers.
+            (_, Some(id)) => RetryIdentity::Operation(id),
+            (Some(key), None) => RetryIdentity::Keyed { key, age },
             (None, None) => RetryIdentity::None,
         };
         Ok(Self { expect, retry })
@@ -166,8 +166,33 @@ impl ChangeHeaders {
             Some(Expectation::Absent) => b"absent".to_vec(),
             Some(Expectation::Version(version)) => format!("version {version}").into_bytes(),
             Some(Expectation::Value(value)) => [b"value ", &value[..]].concat(),
+            Some(Expectation::Present) => b"present".to_vec(),
+            Some(Expectation::AnyVersion(versions)) => format!("versions {versions:?}").into_bytes(),
         };
         key.fingerprint(&condition, contents)
+    }
+}
+
+/// Returns the condition of `If-Match` (RFC 9110, section 13.1.1). A tag that is not a version matches no register.
+fn if_match(call: &ApiCall) -> Result<Option<Expectation>, Problem> {
+    let tags = Vec::from_iter(call.header_items(IF_MATCH));
+    let is_tag = |tag: &&str| {
+        let opaque = tag.strip_prefix("W/").unwrap_or(tag).strip_circumfix('"', '"');
+        opaque.is_some_and(|opaque| !opaque.contains('"'))
+    };
+    match tags[..] {
+        [] => Ok(None),
+        ["*"] => Ok(Some(Expectation::Present)),
+        _ if tags.iter().all(is_tag) => {
+            let versions =
+                Vec::from_iter(tags.iter().filter_map(|tag| tag.parse().ok()).map(|EntityTag(it)| it));
+            Ok(Some(if let [only] = versions[..] {
+                Expectation::Version(only)
+            } else {
+                Expectation::AnyVersion(versions)
+            }))
+        }
+        _ => Err(malformed_header(&IF_MATCH)),
     }
 }
 

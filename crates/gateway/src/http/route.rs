@@ -29,6 +29,11 @@ pub(crate) struct Route {
 }
 
 impl Route {
+    /// Returns true if the route can change data or settings.
+    pub(crate) fn may_write(&self) -> bool {
+        self.method != "GET" && self.id != "batch_get"
+    }
+
     /// Returns true if the route changes the cluster's configuration or access policy.
     pub(crate) fn is_administrative_change(&self) -> bool {
         matches!(self.access, Access::BucketAdmin | Access::Admin) && self.method != "GET"

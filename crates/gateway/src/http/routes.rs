@@ -12,6 +12,7 @@ use hyper::http::Method;
 use hyper::http::header::ALLOW;
 
 use super::call::{Access, ApiCall, HandlerFuture, HandlerResult, RequestSource};
+use super::duration::duration_pattern;
 use super::parameters::{
     BUCKET, CONSISTENCY, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter,
     ParameterLocation, RETRY_AGE, STRICT, TEXT_SCHEMA, TIMEOUT, TTL, parameter,
@@ -19,7 +20,7 @@ use super::parameters::{
 use super::problem::{Code, Problem};
 use super::response::json;
 use super::route::{Handler, MediaType, ResponseSpec, Route, json_of};
-use super::{admin, cluster, credentials, idempotency, inspect, multi_key, openapi};
+use super::{admin, cluster, credentials, idempotency, inspect, multi_key, openapi, write_headers};
 use crate::documents::{
     BatchWriteDocument, BucketList, ChangesDocument, JsonBytes, KeyDocument, MemberList, RingDocument,
     StatusDocument,
@@ -102,8 +103,13 @@ const WATCH: Route = Route {
         parameter(
             ParameterLocation::Query,
             "wait",
-            r#"{"type": "string", "pattern": "^(0|(0|[1-9][0-9]{0,4})m?s)$", "default": "30s"}"#,
-            "How long to wait for a change before returning an empty result, or 0 to catch up. The maximum is 60 seconds.",
+            concat!(
+                r#"{"type": "string", "default": "30s", "pattern": "^(0|0s|0ms|"#,
+                duration_pattern!(),
+                r#")$"}"#
+            ),
+            "How long to wait for a change before returning an empty result, or 0 to catch up. The maximum is 60 seconds. \
+             An event stream waits for at least one second.",
         ),
         CONSISTENCY,
         TIMEOUT,
@@ -346,6 +352,9 @@ pub(crate) fn dispatch(
     let (head, body) = request.into_parts();
     let admitted = ApiCall::admit(gateway.clone(), source, head, route.id, route.access, route.parameters);
     let admitted = admitted.and_then(|call| {
+        if route.may_write() {
+            write_headers::check(call.headers(), route.parameters)?;
+        }
         if route.is_administrative_change() {
             idempotency::reject(&call, None)?;
         }

@@ -144,6 +144,8 @@ async fn write_that_waited_during_a_stall_is_rejected_unless_it_can_replace_no_n
         ("PUT /v1/buckets/r/keys/k", json, "1", true),
         ("DELETE /v1/buckets/r/keys/k", json, "", true),
         ("PUT /v1/buckets/r/keys/k", "If-None-Match: *", "1", false),
+        ("PUT /v1/buckets/r/keys/k", r#"If-Match: "1", "2""#, "1", false),
+        ("PUT /v1/buckets/r/keys/k", "If-Match: *", "1", true),
         ("PUT /v1/buckets/b/keys/k", json, "1", true),
         ("PUT /v1/buckets/b/keys/k", "Chinwag-Context: AQ", "1", false),
         ("DELETE /v1/buckets/b/keys/k", "Chinwag-Context: AQ", "", true),
@@ -227,6 +229,54 @@ async fn every_route_enforces_its_access_rule() {
 }
 
 #[tokio::test]
+async fn write_refuses_each_header_that_it_cannot_honor() {
+    let gateway = gateway(false);
+    let is_refused = async |line: &str, header: &str| {
+        let (status, response) = send_request(&gateway, line, &format!("Host: localhost\r\n{header}")).await;
+        status == 400 && response.contains("cannot honor the header")
+    };
+    let [put, delete, post] =
+        ["PUT", "DELETE", "POST"].map(|method| format!("{method} /v1/buckets/r/keys/k"));
+    let batch = "POST /v1/buckets/l/batch/put";
+    for line in [&put, &delete, &post, batch] {
+        for header in [
+            "Content-Range: bytes 0-1/4",
+            "Content-Encoding: gzip",
+            "If-Unmodified-Since: Sat, 29 Oct 1994 19:43:31 GMT",
+            "X-HTTP-Method-Override: DELETE",
+            "X-Riak-Vclock: a85h",
+            "Chinwag-TTL-Ms: 5",
+            "Chinwag-Contxt: AQ",
+        ] {
+            assert!(is_refused(line, header).await, "{line}: {header}");
+        }
+        for header in
+            ["Content-Encoding: identity", "If-Range: \"1\"", "X-Request-Id: 1", "Idempotency-Key: 1"]
+        {
+            assert!(!is_refused(line, header).await, "{line}: {header}");
+        }
+    }
+    for (line, header) in
+        [(&*post, "Chinwag-Context: AQ"), (batch, "Chinwag-Context: AQ"), (batch, "If-Match: *")]
+    {
+        assert!(is_refused(line, header).await, "{line}: {header}");
+    }
+    assert!(!is_refused("GET /v1/buckets/l/keys/k", "Chinwag-Context: AQ").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_lists_are_refused_before_their_items_are_parsed() {
+    for (path, limit) in [("keys/k", 1024), ("batch/get", 1000), ("batch/put", 1000)] {
+        let body = format!("[{}0]", "0,".repeat(limit));
+        let header =
+            format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+        let line = format!("POST /v1/buckets/r/{path}");
+        let (status, response) = request_from(&gateway(false), 1, &line, &header, &body).await;
+        assert!(status == 400 && response.contains(&format!("limit of {limit} items")), "{response}");
+    }
+}
+
+#[tokio::test]
 async fn error_responses_have_the_right_status_and_outcome() {
     let repeated = OperationId { created_at_us: 7, client: 7 }.to_string();
     for (line, header, status, expected_text) in [
@@ -235,6 +285,15 @@ async fn error_responses_have_the_right_status_and_outcome() {
         ("GET /v1/buckets/b/keys/k", "A: a", 503, "retry-after: 1"),
         ("PUT /v1/buckets/b/keys/k", "If-None-Match: *", 409, "wrong-kind"),
         ("PUT /v1/buckets/r/keys/k", "If-Match: 7", 409, "the quotes around an ETag"),
+        ("PUT /v1/buckets/r/keys/k", "If-Match:", 409, "the quotes around an ETag"),
+        ("PUT /v1/buckets/r/keys/k", "If-Match: *, \"7\"", 409, "the quotes around an ETag"),
+        ("PUT /v1/buckets/b/keys/k", "If-Match: *", 409, "wrong-kind"),
+        (
+            "PUT /v1/buckets/r/keys/k",
+            &format!("Chinwag-Operation: {repeated}\r\nIdempotency-Key: 1"),
+            504,
+            &repeated,
+        ),
         ("PUT /v1/buckets/b/keys/k?consistancy=all", "A: a", 400, "parameters: consistency"),
         ("PUT /v1/buckets/b/keys/k", "Content-Length: 3000000", 413, "not-applied"),
         ("POST /v1/buckets/b/batch/put", "Content-Type: text/plain", 400, "Content-Type: application/json"),

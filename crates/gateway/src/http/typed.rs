@@ -10,14 +10,16 @@ use chinwag_client::{ApplyResult, RequestError};
 use chinwag_protocol::auth::{AccessLevel, Permission};
 use chinwag_protocol::features::check_operations;
 use chinwag_protocol::stall::WriteScope;
+use chinwag_protocol::typed::OPERATIONS_MAX;
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::{Number, Value};
+use serde_json::Number;
 
 use super::call::{ApiCall, HandlerResult};
+use super::duration::{TtlParameter, duration_pattern};
 use super::idempotency;
-use super::keys::{BucketClient, TtlParameter};
+use super::keys::BucketClient;
 use super::problem::{Code, Problem};
 use super::register_change::{ChangeHeaders, DecidedChange};
 use super::response::{json, with_etag};
@@ -25,7 +27,7 @@ use crate::documents::{HashFields, JsonBytes, OperationDocument, OperationValue}
 
 const IDEMPOTENT_ALTERNATIVE: &str = "remove the header. To count each event once, add its ID to a set and count \
     the members, or increment a counter in a register bucket, which honors Idempotency-Key";
-const TTL_PATTERN: &str = "^(off|[1-9][0-9]{0,12}(ms|s|m|h|d))$";
+const TTL_PATTERN: &str = concat!("^(off|", duration_pattern!(), ")$");
 
 /// One operation, or a list of operations that are applied in order and as one write.
 #[derive(Debug, JsonSchema)]
@@ -37,20 +39,22 @@ pub(crate) enum TypedRequest {
 
 impl TypedRequest {
     /// A derived parser would hide the cause of an error, and would accept `["increment"]` as an operation.
-    fn parse(body: Value) -> Result<Self, Problem> {
-        let operation = |value: Value| {
-            if !value.is_object() {
-                return Err(Problem::new(Code::Invalid, "an operation must be a JSON object")
-                    .with_hint(r#"send an object such as {"op": "increment"}, or a list of such objects"#));
-            }
-            serde_json::from_value(value)
-                .map_err(|error| Problem::new(Code::Invalid, format!("invalid JSON body: {error}")))
-        };
-        match body {
-            Value::Array(list) => list.into_iter().map(operation).collect::<Result<_, _>>().map(Self::List),
-            one => operation(one).map(Self::One),
-        }
+    fn parse(call: &ApiCall) -> Result<Self, Problem> {
+        Ok(if call.body.trim_ascii_start().starts_with(b"[") {
+            let list: Vec<OperationObject> = call.json_list(OPERATIONS_MAX)?;
+            Self::List(list.into_iter().map(|object| object.operation).collect())
+        } else {
+            Self::One(call.json::<OperationObject>()?.operation)
+        })
     }
+}
+
+/// An operation that is written as a JSON object.
+#[derive(Deserialize)]
+#[serde(expecting = r#"an operation, which is a JSON object such as {"op": "increment"}"#)]
+struct OperationObject {
+    #[serde(flatten)]
+    operation: TypedOperation,
 }
 
 /// An operation on one key. Only a typed bucket has sets and hashes, and only a register can compare values.
@@ -278,7 +282,7 @@ fn document(result: TypedResult) -> Result<OperationDocument, Problem> {
 pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
     let key = call.key()?;
     let headers = ChangeHeaders::from_call(&call)?;
-    let (operations, is_list) = match TypedRequest::parse(call.json()?)? {
+    let (operations, is_list) = match TypedRequest::parse(&call)? {
         TypedRequest::One(operation) => (vec![operation], false),
         TypedRequest::List(operations) => (operations, true),
     };

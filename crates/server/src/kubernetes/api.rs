@@ -2,13 +2,14 @@
 //! service account.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, io};
 
 use bytes::Bytes;
-use chinwag_client::TlsEnvironment;
+use chinwag_client::{TlsEnvironment, dns};
 use http_body_util::{BodyExt, Empty};
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Request, StatusCode};
@@ -149,8 +150,16 @@ impl KubernetesApi {
         // The kubelet rotates both files, so they are read for every request.
         let token = read_trimmed(self.service_account.join("token"))?;
         let authorities = read_trimmed(self.service_account.join("ca.crt"))?;
-        let response = timeout(REQUEST_TIMEOUT, Box::pin(self.send(&path, &token, &authorities))).await;
-        match response.unwrap_or_else(|_elapsed| Err(io::Error::from(io::ErrorKind::TimedOut).into())) {
+        let response = async {
+            let addresses = match self.host.parse::<IpAddr>() {
+                Ok(ip) => vec![(ip, self.port).into()],
+                Err(_name) => dns::lookup(format!("{}:{}", self.host, self.port)).await?,
+            };
+            timeout(REQUEST_TIMEOUT, Box::pin(self.send(&addresses, &path, &token, &authorities)))
+                .await
+                .map_err(io::Error::from)?
+        };
+        match response.await {
             Ok((StatusCode::OK, body)) => serde_json::from_slice(&body)
                 .map_err(|error| KubernetesApiError::Request { path, source: error.into() }),
             Ok((status, _)) => Err(KubernetesApiError::Status { path, status }),
@@ -160,11 +169,12 @@ impl KubernetesApi {
 
     async fn send(
         &self,
+        addresses: &[SocketAddr],
         path: &str,
         token: &str,
         authorities: &str,
     ) -> Result<(StatusCode, Bytes), RequestFailure> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        let stream = TcpStream::connect(addresses).await?;
         let server_name = ServerName::try_from(self.host.clone())?;
         let stream = tls_connector(authorities)?.connect(server_name, stream).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

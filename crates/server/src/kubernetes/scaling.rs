@@ -10,13 +10,13 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use chinwag_client::admin::{ClusterStatus, NodeStatus, RingChange};
+use chinwag_client::admin::{ClusterStatus, MemberStatus, NodeStatus, RingChange};
 use chinwag_client::{Client, RequestError};
 use chinwag_node::membership::Name;
 use hyper::StatusCode;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::KubernetesError;
 use super::api::{KubernetesApi, KubernetesApiError};
@@ -25,8 +25,9 @@ use super::api::{KubernetesApi, KubernetesApiError};
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which a terminating node checks whether it can stop.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest delay of a shutdown that is not a decommission.
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(300);
+/// The longest delay of a shutdown, unless a handoff can continue. The node stops within five minutes, which include
+/// the detection of silent members and the shutdown itself.
+const BLOCKED_MAX: Duration = Duration::from_secs(270);
 
 #[derive(Debug, thiserror::Error)]
 enum ScalingError {
@@ -106,7 +107,7 @@ impl StatefulPod {
                 _ = terminating => {}
                 never = self.reconcile(&node) => match never {},
             }
-            self.drain(&node).await;
+            drain(|| self.advance_drain(&node)).await;
         });
         ScalingTask { terminate: Some(terminate), task }
     }
@@ -174,47 +175,24 @@ impl StatefulPod {
         }
     }
 
-    /// Returns when the terminating node should stop. A decommissioned node stops without this function.
-    async fn drain(&self, node: &Client) {
-        let mut deadline = Instant::now() + RESTART_DELAY_MAX;
-        let mut reported = BTreeSet::new();
-        while Instant::now() < deadline {
-            let reason = match self.advance_drain(node).await {
-                Ok(DrainState::Done) => return,
-                Ok(DrainState::Decommissioning) => {
-                    deadline = Instant::now() + RESTART_DELAY_MAX;
-                    "this node is being decommissioned".to_owned()
-                }
-                Ok(DrainState::Blocked(reason)) => reason,
-                Err(error) => error.to_string(),
-            };
-            if reported.insert(reason.clone()) {
-                tracing::info!(%reason, "delaying the shutdown");
-            }
-            sleep(DRAIN_INTERVAL).await;
-        }
-        tracing::warn!("this node did not become safe to stop within {RESTART_DELAY_MAX:?}; stopping anyway");
-    }
-
     async fn advance_drain(&self, node: &Client) -> Result<DrainState, ScalingError> {
-        let wanted = match self.wanted_ordinals().await {
-            // `helm uninstall` deletes the service account and its role together with the StatefulSet.
-            Err(error)
-                if matches!(error.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)) =>
-            {
-                tracing::warn!(%error, "the Kubernetes API denied access; assuming that the StatefulSet \
-                    was deleted, and stopping without decommissioning this node");
-                return Ok(DrainState::Done);
-            }
-            Ok(wanted) if wanted.is_empty() => return Ok(DrainState::Done),
-            wanted => wanted?,
-        };
+        let wanted = self.wanted_ordinals().await;
+        if wanted.as_ref().is_ok_and(Range::is_empty) {
+            return Ok(DrainState::Done);
+        }
         let status = node.admin().status().await?;
         let own = status.members.iter().find(|member| member.name == status.node);
         let is_leaving = match own.map(|member| member.status) {
             Some(NodeStatus::Leaving | NodeStatus::Gone) => true,
             Some(NodeStatus::Joining | NodeStatus::Member) => false,
             Some(NodeStatus::Waiting | NodeStatus::Foreign) | None => return Ok(DrainState::Done),
+        };
+        // No error tells why the pod terminates. An expired token gets the same response as a deleted service account.
+        let wanted = match wanted {
+            Err(_) if is_leaving && status.members.iter().any(can_receive) => {
+                return Ok(DrainState::Decommissioning);
+            }
+            wanted => wanted?,
         };
         let n = highest_replication_factor(node).await?;
         match Termination::of(self.ordinal, &wanted, n) {
@@ -239,6 +217,37 @@ impl StatefulPod {
             }
         }
     }
+}
+
+/// Calls `advance` until the terminating node should stop. A decommissioned node stops without this function.
+async fn drain<F: Future<Output = Result<DrainState, ScalingError>>>(advance: impl Fn() -> F) {
+    let mut deadline = Instant::now() + BLOCKED_MAX;
+    let mut reported = BTreeSet::new();
+    while Instant::now() < deadline
+        && let Ok(state) = timeout_at(deadline, advance()).await
+    {
+        let reason = match state {
+            Ok(DrainState::Done) => return,
+            Ok(DrainState::Decommissioning) => {
+                deadline = Instant::now() + BLOCKED_MAX;
+                "this node is being decommissioned".to_owned()
+            }
+            Ok(DrainState::Blocked(reason)) => reason,
+            Err(error) => error.to_string(),
+        };
+        if reported.insert(reason.clone()) {
+            tracing::info!(%reason, "delaying the shutdown");
+        }
+        sleep(DRAIN_INTERVAL).await;
+    }
+    tracing::warn!(
+        "this node did not become safe to stop within {BLOCKED_MAX:?}; stopping, and keeping its data"
+    );
+}
+
+/// Returns true if `member` stays in the cluster and has responded, so that a leaving node can hand partitions to it.
+fn can_receive(member: &MemberStatus) -> bool {
+    matches!(member.status, NodeStatus::Joining | NodeStatus::Member) && member.usage.is_some()
 }
 
 /// The background task of a [`StatefulPod`]. Dropping this handle stops the task.
@@ -297,6 +306,28 @@ mod tests {
         assert_eq!(Termination::of(3, &(0..2), 3), Termination::Suspension);
         assert_eq!(Termination::of(0, &(0..0), 1), Termination::Suspension);
         assert_eq!(Termination::of(3, &(1..4), 3), Termination::Restart);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_stops_within_five_minutes_of_the_last_moment_at_which_its_handoff_could_continue() {
+        for (handoff, hangs) in
+            [(Duration::ZERO, false), (Duration::from_hours(1), false), (Duration::ZERO, true)]
+        {
+            let start = Instant::now();
+            drain(|| async {
+                if hangs {
+                    std::future::pending::<()>().await;
+                }
+                if start.elapsed() < handoff {
+                    return Ok(DrainState::Decommissioning);
+                }
+                Err(KubernetesApiError::Status { path: String::new(), status: StatusCode::UNAUTHORIZED }
+                    .into())
+            })
+            .await;
+            let delay = start.elapsed() - handoff;
+            assert!((Duration::from_mins(4)..Duration::from_mins(5)).contains(&delay), "{delay:?}");
+        }
     }
 
     #[test]

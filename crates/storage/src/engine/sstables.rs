@@ -38,6 +38,7 @@ pub(super) use outline::OUTLINES;
 use outline::Outline;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use runs::{Run, SsTable};
+use rustix::io::Errno;
 pub(super) use salvage::{CATALOG, DATABASE, LOSSES, REWRITTEN, SALVAGED};
 use salvage::{SalvagedFile, SsTableInventory};
 use tokio::time::Instant;
@@ -334,8 +335,11 @@ impl SsTables {
         Ok(Some((file.id, fs::metadata(path).map_or(0, |metadata| metadata.len()))))
     }
 
-    /// Reports a file that the system cannot read. The file is kept, because the error may be temporary.
+    /// Reports a file that the system has found damaged. The file is kept, because the device may recover.
     fn report_unreadable(&self, id: u64, error: &io::Error) {
+        if !is_media_error(error) {
+            return;
+        }
         let mut losses = LossReport::default();
         losses.report(format!("cannot read SSTable {id}: {error}"));
         let mut inventory = self.inventory.lock();
@@ -595,6 +599,17 @@ fn file_bytes(tree: &AnyTree) -> u64 {
 /// inaccessible.
 fn is_io_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
+}
+
+/// True if the device or the file system cannot return the stored bytes. Other errors, such as a lack of file
+/// descriptors, memory or permission, say nothing about the data.
+fn is_media_error(error: &io::Error) -> bool {
+    match Errno::from_io_error(error) {
+        Some(Errno::IO | Errno::BADMSG) => true,
+        #[cfg(target_os = "linux")]
+        Some(Errno::UCLEAN) => true,
+        _ => false,
+    }
 }
 
 #[cfg(test)]

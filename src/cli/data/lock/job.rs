@@ -18,6 +18,7 @@ use super::exit_of;
 use super::processes::{self, ProcessTable};
 use super::supervisor::{KILL_INTERVAL, supervised};
 use crate::cli::failure::Exit;
+use crate::cli::signals::take_over;
 
 /// A terminal sends these signals to the whole process group, so the command has already received them.
 const FROM_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
@@ -43,7 +44,9 @@ struct JobProcesses {
 impl Job {
     /// Starts `command` with the fencing token in its environment.
     pub(super) fn start(command: &[OsString], fencing_token: RegisterVersion) -> io::Result<Self> {
-        let mut signals = SignalsInfo::<WithOrigin>::new(processes::forwarded_signals())?;
+        let forwarded = processes::forwarded_signals();
+        let mut signals = SignalsInfo::<WithOrigin>::new(&forwarded)?;
+        take_over(&forwarded);
         processes::adopt_orphans()?;
         let unrelated = ProcessTable::read().children(getpid()).to_vec();
         let child = Command::from(supervised(command))

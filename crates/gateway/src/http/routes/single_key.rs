@@ -49,7 +49,8 @@ const fn put_parameters(key: Parameter) -> [Parameter; 13] {
             ParameterLocation::Header,
             "If-Match",
             TEXT_SCHEMA,
-            "Compare-and-set: change a register only if its current version matches this ETag.",
+            "Compare-and-set: change a register only if its current version matches one of these ETags or, with `*`, \
+             only if it has a value.",
         ),
         parameter(
             ParameterLocation::Header,

@@ -71,6 +71,47 @@ async fn http_get_fails_over_and_a_put_with_a_lost_response_is_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn http_register_write_honors_a_wildcard_and_a_list_of_tags() {
+    let (_cluster, gateway) = start().await;
+    let json = "Content-Type: application/json";
+    for (method, headers, status) in [
+        ("PUT", &["If-Match: *"][..], 412),
+        ("PUT", &[], 204),
+        ("PUT", &["If-Match: *"], 204),
+        ("PUT", &[r#"If-Match: "1", "3""#], 412),
+        ("PUT", &[r#"If-Match: "other""#], 412),
+        ("PUT", &[r#"If-Match: "other", "1""#, r#"If-Match: W/"2""#], 204),
+        ("POST", &[r#"If-Match: "3","9""#, json], 200),
+        ("DELETE", &["If-Match: *", "Idempotency-Key: once"], 204),
+        ("DELETE", &["If-Match: *", "Idempotency-Key: once"], 204),
+        ("DELETE", &["If-Match: *"], 412),
+        ("POST", &["If-Match: *", json], 412),
+    ] {
+        let body = if method == "POST" { r#"{"op": "increment"}"# } else { "1" };
+        let response = http(&gateway, method, "registers/keys/key", headers, body).await;
+        assert_eq!(response.0, status, "{method} {headers:?}: {}", response.1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_event_stream_sends_at_most_one_event_per_second() {
+    let (_cluster, gateway) = start().await;
+    for wait in ["0", "1ms"] {
+        let mut stream = BufReader::new(gateway.connect_in_memory(Protocol::Http));
+        let head = "Host: localhost\r\nAccept: text/event-stream";
+        let request = format!("GET /v1/buckets/default/watch?wait={wait} HTTP/1.1\r\n{head}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let start = Instant::now();
+        let mut lines = stream.lines();
+        let mut events = 0;
+        while events < 5 {
+            events += usize::from(lines.next_line().await.unwrap().unwrap().starts_with("data:"));
+        }
+        assert!((3..6).contains(&start.elapsed().as_secs()), "wait={wait}: {:?}", start.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn http_register_write_with_an_idempotency_key_is_applied_once() {
     let (cluster, gateway) = start().await;
     let write = async |header| http(&gateway, "PUT", "registers/keys/key", &[header], "value").await;

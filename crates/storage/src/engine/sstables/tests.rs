@@ -181,6 +181,17 @@ fn library_errors_have_readable_messages() {
 }
 
 #[test]
+fn only_an_error_of_the_medium_is_reported_as_corruption() {
+    let directory = tempfile::tempdir().unwrap();
+    let sstables = SsTables::open(directory.path(), 1 << 20).unwrap();
+    for error in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::ACCESS, Errno::IO] {
+        sstables.report_unreadable(1, &error.into());
+        assert_eq!(sstables.has_unreported_losses(), error == Errno::IO, "{error}");
+        assert_eq!(directory.path().join(LOSSES).exists(), error == Errno::IO, "{error}");
+    }
+}
+
+#[test]
 fn statistics_match_the_files_and_the_reads() {
     let directory = tempfile::tempdir().unwrap();
     let sstables = SsTables::open(directory.path(), 1 << 20).unwrap();

@@ -8,6 +8,7 @@ use chinwag_client::typed::Expiry;
 use chinwag_client::{
     ChangeCursor, Client, Consistency, Expectation, Guarantees, KeySelector, RegisterError, RequestError,
 };
+use chinwag_protocol::wire::Capability;
 use tokio::time::{Instant, sleep};
 
 use super::{LONG_TTL, MERGING_KINDS, PAUSE, SHORT_TTL};
@@ -121,10 +122,23 @@ pub(super) async fn change_register(case: &mut Case<'_>) -> CaseResult {
     let mut last_version = None;
     for number in 0..6 {
         let value = case.pick(&[true, true, false]).then(|| Bytes::from(number.to_string()));
-        let expected = possible.last_acknowledged.clone().map_or(Expectation::Absent, Expectation::Value);
-        let change = async |client: Client| match &value {
-            Some(value) => client.bucket("register").cas(key.clone(), expected, value.clone()).await,
-            None => client.bucket("register").delete_register(key.clone()).await,
+        let is_broad = number % 2 == 1 && case.plan.initial_version.supports(Capability::BroadExpectations);
+        let expected = match (possible.last_acknowledged.clone(), &value) {
+            (None, Some(_)) => Some(Expectation::Absent),
+            (Some(_), Some(_)) if is_broad => {
+                Some(Expectation::AnyVersion([0].into_iter().chain(last_version).collect()))
+            }
+            (Some(last), Some(_)) => Some(Expectation::Value(last)),
+            (Some(_), None) if is_broad => Some(Expectation::Present),
+            (_, None) => None,
+        };
+        let change = async |client: Client| {
+            let client = client.bucket("register");
+            let change = match &value {
+                Some(value) => client.write(key.clone(), value.clone()),
+                None => client.delete_register(key.clone()),
+            };
+            if let Some(expected) = expected { change.expecting(expected).await } else { change.await }
         };
         match case.send(&format!("change to {value:?}"), change).await {
             Ok(version) => {
@@ -133,7 +147,13 @@ pub(super) async fn change_register(case: &mut Case<'_>) -> CaseResult {
                 }
                 possible.last_acknowledged = value;
             }
-            Err(RegisterError::Mismatch { current }) => possible.check(&current.map(|it| it.value))?,
+            Err(RegisterError::Mismatch { current }) => {
+                check(
+                    value.is_some() || current.is_none(),
+                    "a delete has not found the value that it reports",
+                )?;
+                possible.check(&current.map(|it| it.value))?;
+            }
             Err(RegisterError::Unknown { .. }) => drop(possible.undecided.insert(value)),
             Err(RegisterError::NotApplied(_)) => {}
         }
