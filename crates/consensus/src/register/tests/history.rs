@@ -123,6 +123,9 @@ impl History {
             Some(Expectation::Absent) => writer.is_none(),
             Some(Expectation::Value(value)) => current.as_ref().is_some_and(|it| it.value == value),
             Some(Expectation::Version(version)) => current.as_ref().is_some_and(|it| it.version == *version),
+            Some(Expectation::Present | Expectation::AnyVersion(_)) => {
+                unreachable!("no schedule sends these")
+            }
         };
         match (operation, outcome) {
             (_, Some(RegisterOutcome::Cancelled)) => Some((done, writer, highest)),
