@@ -5,7 +5,6 @@ Use a release build and an idle machine. docs/reference/store-adapters.md lists 
 """
 
 import csv
-import datetime
 import json
 import os
 import platform
@@ -207,27 +206,19 @@ def main() -> None:
     parser = argument_parser(f"{__doc__}\nFinished runs in --out are reused.")
     parser.add_argument("--runs", type=int, default=3, help="runs of each experiment (default: 3)")
     parser.add_argument("--note", default="", help="a remark on the machine or the builds, for the page")
-    parser.add_argument("--only", choices=SCENARIOS, help="replace only the section of this scenario")
     arguments = parser.parse_args()
     chinwag = Chinwag(os.path.abspath(arguments.binary), arguments.out)
     versions = {store: version(SERVERS.get(store, chinwag.binary)) for store in ("chinwag", "etcd", "valkey")}
-    scenarios = [arguments.only] if arguments.only else SCENARIOS
-    results: dict[str, Results] = {scenario: {row: [] for row in ROWS} for scenario in scenarios}
+    results: dict[str, Results] = {scenario: {row: [] for row in ROWS} for scenario in SCENARIOS}
     # The repetitions are interleaved, so that a temporary load on the machine affects only one run of a row.
     for seed in range(1, arguments.runs + 1):
-        for scenario in scenarios:
+        for scenario in SCENARIOS:
             for row in ROWS:
                 results[scenario][row].append(measure(chinwag, row, scenario, seed))
-    if arguments.only:
-        title, *body = scenario_section(arguments.only, results[arguments.only])
-        before, _, rest = PAGE.read_text().partition(title)
-        note = f"This section was measured again on {datetime.date.today()}. {arguments.note}".strip()
-        PAGE.write_text("\n".join([before + title, note + "\n", *body, rest[rest.index("\n## ") :]]))
-        return
     lines = [
         PAGE.read_text().partition(MARKER)[0] + MARKER,
         "\n## Conditions\n",
-        f"Each experiment ran {arguments.runs} times on {datetime.date.today()}, one run at a time, on a "
+        f"Each experiment ran {arguments.runs} times, one run at a time, on a "
         f"{platform.system()} machine with {os.cpu_count()} cores.\n{arguments.note}".strip(),
         *(line for scenario in SCENARIOS for line in scenario_section(scenario, results[scenario])),
         *settings_section(versions, results["no-faults"]),
