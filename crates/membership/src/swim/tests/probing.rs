@@ -176,7 +176,6 @@ fn relay(node: &mut SingleNode) -> ProbeNumber {
     seq
 }
 
-/// A regression test for seed 123 of the scenario `churn`.
 #[test]
 fn removed_node_that_still_probes_learns_it_has_left() {
     let mut node = SingleNode::new(5, 6);

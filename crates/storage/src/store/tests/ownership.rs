@@ -55,8 +55,8 @@ fn dropped_key_is_not_reported_as_deleted() {
     });
 }
 
-/// Regression test for seed 11 of `scenarios/churn.toml`: a node regained a replica group that it had just
-/// dropped, merged its peers' replica clock, and then told them that a value was superseded.
+/// A node may regain a replica group that it has just dropped, and merge its peers' replica clock. The node must not
+/// then tell its peers that a value was superseded.
 #[test]
 fn dropped_key_is_not_visible_at_earlier_cutoffs() {
     assert_rule_needed(SafetyRule::ResetClearsHistory, |former, owner| {
