@@ -95,7 +95,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test occupies the blocking threads")]
     fn lookup_needs_none_of_the_blocking_threads() {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
         let (release, released) = mpsc::channel::<()>();
