@@ -34,6 +34,27 @@ tests:
       - { series: 'chinwag_reads_total{job="a key is hot",level="one",verdict="stale"}', values: 0+4x70 }
       - { series: 'chinwag_reads_total{job="a replica is silent",level="one",verdict="unverified"}', values: 0+1x70 }
       - { series: 'chinwag_reads_total{job="reads are bounded",level="bounded",verdict="unverified"}', values: 0+1x70 }
+      - { series: 'chinwag_cluster_health{job="a member was shut down",state="degraded"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_partitions_under_replicated{job="a member was shut down"}', values: 8+0x70 }
+      - { series: 'chinwag_cluster_health{job="a link is cut",state="degraded"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_health{job="a replica is incomplete",state="degraded"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_partitions_under_replicated{job="a replica is incomplete"}', values: 8+0x70 }
+      - { series: 'chinwag_ring_members_unreachable{job="a replica is incomplete"}', values: 0+0x70 }
+      - { series: 'chinwag_cluster_health{job="settings differ",instance="a",state="degraded"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_health{job="settings differ",instance="b",state="degraded"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_version_info{job="no voter is scraped"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_version_info{job="all is well",instance="no voter"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_health{job="all is well",instance="a",state="healthy"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_health{job="all is well",instance="a",state="degraded"}', values: 0+0x70 }
+      - { series: 'chinwag_cluster_partitions_under_replicated{job="all is well",instance="a"}', values: 0+0x70 }
+      - { series: 'chinwag_cluster_health{job="a node restarts",state="degraded"}', values: 0+0x60 1+0x10 }
+      - { series: 'chinwag_cluster_partitions_under_replicated{job="a node restarts"}', values: 0+0x60 8+0x10 }
+      - { series: 'chinwag_storage_sync_duration_seconds_bucket{job="all is well",le="0.5"}', values: 0+995x70 }
+      - { series: 'chinwag_storage_sync_duration_seconds_bucket{job="all is well",le="1"}', values: 0+1000x70 }
+      - { series: 'chinwag_storage_sync_duration_seconds_bucket{job="all is well",le="+Inf"}', values: 0+1000x70 }
+      - { series: 'chinwag_storage_sync_duration_seconds_bucket{job="a disk is slow",le="0.5"}', values: 0+980x70 }
+      - { series: 'chinwag_storage_sync_duration_seconds_bucket{job="a disk is slow",le="1"}', values: 0+1000x70 }
+      - { series: 'chinwag_storage_sync_duration_seconds_bucket{job="a disk is slow",le="+Inf"}', values: 0+1000x70 }
     promql_expr_test:
       - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
         eval_time: 65m
@@ -55,3 +76,7 @@ tests:
           - { labels: '{job="corruption is found before the first scrape",alertname="ChinwagRecordsAreDamaged"}', value: 1 }
           - { labels: '{job="only the QUIC certificate expires",alertname="ChinwagCertificateEnds"}', value: 1 }
           - { labels: '{job="a credential expires",alertname="ChinwagCredentialExpires"}', value: 1 }
+          - { labels: '{job="a replica is incomplete",alertname="ChinwagPartitionsLackReplicas"}', value: 1 }
+          - { labels: '{job="settings differ",alertname="ChinwagClusterIsDegraded"}', value: 1 }
+          - { labels: '{job="no voter is scraped",alertname="ChinwagHealthIsUnknown"}', value: 1 }
+          - { labels: '{job="a disk is slow",alertname="ChinwagSyncsAreSlow"}', value: 1 }

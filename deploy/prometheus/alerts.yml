@@ -9,6 +9,29 @@ groups:
         annotations:
           summary: "A chinwag node is down"
           description: "Run `chinwag cluster status` to identify the node. Restart the node, or remove it if it is permanently lost."
+      # ChinwagMemberDown covers the replicas of a node that is down.
+      - alert: ChinwagPartitionsLackReplicas
+        expr: max by (job) (chinwag_cluster_partitions_under_replicated) > 0 unless on (job) chinwag_ring_members_unreachable > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} partitions lack a replica, although no node is down"
+          description: "A node does not respond or is still copying its data, or the cluster has fewer than N nodes. Run `chinwag cluster status` for details."
+      # This rule covers the warnings of `chinwag cluster status` that have no alert of their own.
+      - alert: ChinwagClusterIsDegraded
+        expr: max by (job) (chinwag_cluster_health{state="degraded"}) == 1 unless on (job) ALERTS{alertstate="firing",alertname=~"Chinwag(MemberDown|PartitionsLackReplicas|LinkIsFailing|StoreRejectsWrites|SecretsDiffer|ClockIsWrong|RecordsAreDamaged)"}
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The chinwag cluster is degraded"
+          description: "Run `chinwag cluster status` for the reason."
+      - alert: ChinwagHealthIsUnknown
+        expr: count by (job) (chinwag_cluster_version_info) unless on (job) chinwag_cluster_partitions_under_replicated
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "No node reports the health of the chinwag cluster"
+          description: "Only the voters report the health. Check that Prometheus scrapes every node, and run `chinwag cluster status`."
       - alert: ChinwagLinkIsFailing
         expr: sum by (job) (chinwag_links{state=~"failing|lossy"}) > 0
         for: 5m
@@ -38,6 +61,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting writes"
           description: "Check the free space on the node's disk, and the node's log."
+      - alert: ChinwagSyncsAreSlow
+        expr: histogram_quantile(0.99, rate(chinwag_storage_sync_duration_seconds_bucket[5m])) > 0.5
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than 1% of the disk syncs of {{ $labels.instance }} take over 0.5 s"
+          description: "Slow syncs delay writes. Check the node's disk, and the other programs that use the disk."
       - alert: ChinwagClientsAreRejected
         expr: rate(chinwag_http_connections_rejected_total[5m]) > 0 or rate(chinwag_resp_connections_rejected_total[5m]) > 0 or rate(chinwag_transport_requests_rejected_total[5m]) > 0
         for: 10m

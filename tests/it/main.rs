@@ -50,6 +50,8 @@ mod memory;
 mod monitoring;
 mod operations;
 mod process;
+#[cfg(feature = "long")]
+mod prometheus;
 mod reconfiguration;
 mod redis;
 mod registers;

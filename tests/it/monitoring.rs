@@ -1,4 +1,4 @@
-//! Tests of the monitoring commands: `members --watch`, `metrics` and `bench`.
+//! Tests of the monitoring commands: `members --watch`, `metrics` and `bench`, and of the figures of real processes.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::cluster::TestCluster;
+use crate::http::{HTTP, fetch};
 use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, wait_until};
 
 /// A running `chinwag cluster members --watch`, and the files that receive its output.
@@ -129,6 +130,68 @@ async fn metrics_are_available_in_prometheus_format_and_as_json() {
     let in_json: Vec<&str> =
         json["metrics"].as_array().unwrap().iter().map(|it| it["name"].as_str().unwrap()).collect();
     assert_eq!(in_json, names, "the same, in the same order");
+}
+
+/// Returns the value of `series` at the gateway `url`.
+async fn scrape(url: &str, series: &str) -> f64 {
+    let text = fetch(&format!("{url}/metrics")).await;
+    let values = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix(&format!("{series} "))));
+    assert_eq!(values.len(), 1, "{series} in\n{text}");
+    values[0].parse().unwrap()
+}
+
+#[tokio::test]
+async fn node_reports_its_versions_and_its_syncs() {
+    let flags = [&HTTP[..], &["--n", "1", "--durability", "fsync"]].concat();
+    let cluster = TestCluster::start(&["a"], &flags).await;
+    let url = cluster.url("a");
+    let release = env!("CARGO_PKG_VERSION");
+    let status = cluster.run("a", &["cluster", "status", "--json"]).await.json();
+    for series in [
+        format!("chinwag_build_info{{version=\"{release}\"}}"),
+        format!("chinwag_cluster_version_info{{version={}}}", status["version"]),
+    ] {
+        assert!(scrape(&url, &series).await > 0.0);
+    }
+    let before = scrape(&url, "chinwag_storage_sync_duration_seconds_count").await;
+    let client = cluster.client(&["a"]);
+    for key in 0..10 {
+        client.put(key.to_string(), "value").await.unwrap();
+    }
+    assert!(scrape(&url, "chinwag_storage_sync_duration_seconds_count").await >= before + 10.0);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn memory_and_cpu_time_of_a_node_and_a_gateway_match_the_kernel() {
+    /// The unit of the times in `/proc/PID/stat`, in seconds.
+    const TICK: f64 = 0.01;
+    let cluster = TestCluster::start(&["a"], &[&HTTP[..], &["--n", "1"]].concat()).await;
+    let mut command = chinwag();
+    command.args(["gateway", "--connect", &cluster.address("a").to_string()]).args(HTTP);
+    let (gateway, gateway_url) =
+        Process::spawn_until_output(command.current_dir(cluster.path("")), "serves ").await;
+    for (pid, url) in [(cluster.pid("a"), cluster.url("a")), (gateway.id(), gateway_url)] {
+        let cpu_time = || -> f64 {
+            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+            let user_and_system = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
+            user_and_system.map(|ticks| TICK * ticks.parse::<f64>().unwrap()).sum()
+        };
+        // The time must be much larger than the kernel's rounding.
+        while cpu_time() < 15.0 * TICK {
+            scrape(&url, "process_cpu_seconds_total").await;
+        }
+        let before = cpu_time();
+        let reported = scrape(&url, "process_cpu_seconds_total").await;
+        let known = before - TICK..cpu_time() + 3.0 * TICK;
+        assert!(known.contains(&reported), "{reported} is not in {known:?}");
+        wait_until("the memory is that of the kernel", async || {
+            let reported = scrape(&url, "process_resident_memory_bytes").await / f64::from(1 << 20);
+            let known = crate::process::resident_mib(pid, "VmRSS:").unwrap() as f64;
+            satisfied((known..known + 1.0).contains(&reported), (reported, known))
+        })
+        .await;
+    }
 }
 
 #[cfg(feature = "long")]

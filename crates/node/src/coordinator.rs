@@ -176,9 +176,13 @@ impl Coordinator {
         }
     }
 
-    /// Calls `inspect` with the staleness statistics of the reads that this node coordinated.
+    /// Calls `inspect` with the staleness statistics of the reads that this node coordinated in the buckets
+    /// that still exist.
     pub(crate) fn staleness<T>(&self, inspect: impl FnOnce(&StalenessCounts) -> T) -> T {
-        inspect(&self.pending.lock().staleness)
+        let view = self.peers.view();
+        let counts = &mut self.pending.lock().staleness;
+        counts.remove_deleted_buckets(&view);
+        inspect(counts)
     }
 
     /// Starts a request and sends it to `replicas`. Returns the response tag of the first target, or `None`

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use chinwag_protocol::TlsEnvironment;
+use chinwag_protocol::metrics::Metric;
 use chinwag_storage::Engine;
 use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
@@ -149,6 +150,11 @@ pub struct Environment {
     /// than this time is undecided instead of stale. Production uses [`Self::OS_SCHEDULING_DELAY`], and a
     /// simulation uses zero.
     pub scheduling_delay: Duration,
+    /// Returns the metrics of the node's process. A simulated node has none.
+    pub process_metrics: fn() -> Vec<Metric>,
+    /// Whether the node, while it is a voter, checks the cluster's health for its metrics. A simulation that reads no
+    /// such metrics saves the messages.
+    pub checks_health: bool,
 }
 
 impl Environment {

@@ -48,6 +48,7 @@ use crate::repair::{
     removed_values, scrubber, subtotals,
 };
 use crate::replica::{Replica, ReplicaHandler};
+use crate::service::metrics::{MetricSources, health};
 use crate::service::{InProcessHandler, Listeners, NodeService, RespFrontEnds, WatchRegistry};
 use crate::transport::data::ConnectionPool;
 use crate::transport::endpoint::{CertificateSources, Endpoint, EndpointError};
@@ -451,6 +452,7 @@ fn run(opened: OpenedNode, secret: &ClusterSecret) -> Node {
         registers: Arc::new(registers),
         repair: Arc::new(repair),
         listeners,
+        metric_sources: MetricSources::new(&environment),
     });
     service.peers.set_response_handler(Arc::<NodeService>::downgrade(&service));
     start_tasks(&service, gossip_task.run(input_receiver, datagram_receiver), data, &environment);
@@ -526,6 +528,9 @@ fn start_tasks(
             .instrument(span.clone()),
     );
     tasks.spawn(service.clone().serve_change_logs().instrument(span.clone()));
+    if environment.checks_health {
+        tasks.spawn(health::run(service.clone()).instrument(span.clone()));
+    }
     tasks.spawn(service.access.clone().run().instrument(span));
 }
 

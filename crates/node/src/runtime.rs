@@ -45,6 +45,7 @@
 
 mod clock;
 mod memory;
+mod process;
 mod watchdog;
 
 use std::net::UdpSocket;
@@ -58,6 +59,7 @@ use chinwag_storage::{Engine, WalAppender};
 pub use clock::SystemClock;
 use futures_util::future::BoxFuture;
 pub use memory::{MemoryGovernor, resident_bytes};
+pub use process::{METRICS as PROCESS_METRICS, process_metrics};
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -119,6 +121,8 @@ impl NodeRuntime {
             processor: None,
             congestion_control: None,
             scheduling_delay: Environment::OS_SCHEDULING_DELAY,
+            process_metrics,
+            checks_health: true,
         }
     }
 

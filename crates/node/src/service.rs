@@ -82,6 +82,7 @@ pub(crate) struct NodeService {
     pub(crate) watches: WatchRegistry,
     pub(crate) resp: RespFrontEnds,
     pub(crate) listeners: Listeners,
+    pub(crate) metric_sources: metrics::MetricSources,
 }
 
 impl fmt::Debug for NodeService {

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use chinwag_client::{Client, ClusterSecret, EndpointKind, SetupError, TlsIdentity};
 use chinwag_gateway::{Gateway, GatewayListener, GatewaySettings, HostPort, Origin};
 use chinwag_node::Node;
-use chinwag_node::runtime::resident_bytes;
+use chinwag_node::runtime::{process_metrics, resident_bytes};
 use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::tls::NodeTls;
 pub use threads::GatewayThreads;
@@ -56,6 +56,7 @@ impl GatewayOptions {
             resp_address,
             connections_max,
             resident_bytes,
+            process_metrics,
             ..GatewaySettings::new(client, authorizer)
         }
     }

@@ -303,6 +303,8 @@ impl Testbed {
             } else {
                 Environment::OS_SCHEDULING_DELAY
             },
+            process_metrics: Vec::new,
+            checks_health: false,
         };
         Ok((self.environment_hook.0)(node, environment))
     }

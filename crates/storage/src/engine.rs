@@ -26,7 +26,7 @@ mod wal;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -308,6 +308,10 @@ pub trait Engine: Send + Sync + Debug {
         EngineStatistics::default()
     }
 
+    /// Registers the observer of all later syncs of the WAL. Only the first call has an effect. An engine without a
+    /// disk never calls the observer.
+    fn on_sync(&self, _observer: SyncObserver) {}
+
     /// Reports whether commits make progress. Call this every few seconds: a stall is detected by comparing
     /// calls.
     fn health(&self) -> EngineHealth;
@@ -318,6 +322,16 @@ pub trait Engine: Send + Sync + Debug {
     /// # Errors
     /// See [`CloseError`].
     fn close(&self) -> Result<(), CloseError>;
+}
+
+/// Receives the duration of each sync of the WAL, whether or not the sync has succeeded. Commits wait for the call.
+#[derive(Clone)]
+pub struct SyncObserver(pub Arc<dyn Fn(Duration) + Send + Sync>);
+
+impl Debug for SyncObserver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SyncObserver").finish_non_exhaustive()
+    }
 }
 
 /// The activity and the shape of an engine's LSM tree.

@@ -60,7 +60,7 @@ pub use engine::{
     DiskEngine, DiskOptions, DiskReader, Durability, Engine, EngineHealth, EngineInterceptor,
     EngineOpenError, EngineRead, EngineStatistics, ErasureStatus, FileKind, InterceptedEngine, IoFault,
     KeyRange, LossReport, LostRange, MemoryEngine, RESTORED_FILE, ReadError, ReadKind, RecordPage,
-    ReplayedDirectory, ScanLimit, ScanPage, SimulatedDisk, WalAppender, WriteBatch,
+    ReplayedDirectory, ScanLimit, ScanPage, SimulatedDisk, SyncObserver, WalAppender, WriteBatch,
 };
 pub use format::RecordError;
 pub use key::{BucketId, RegisterKey, StoreKey};

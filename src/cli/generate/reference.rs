@@ -35,6 +35,8 @@ fn metrics() -> Page {
          Prometheus text format. Counters start at zero when the process starts. The guide to \
          [monitoring](../how-to/monitor.md) explains which metrics to watch.",
     );
+    page.heading(2, "Process metrics");
+    list_metrics(&mut page, chinwag_node::runtime::PROCESS_METRICS);
     page.heading(2, "Node metrics");
     list_metrics(&mut page, chinwag_node::METRICS);
     page.heading(2, "Gateway metrics");

@@ -58,6 +58,8 @@ pub(crate) async fn metrics(call: ApiCall) -> HandlerResult {
         call.gateway.metrics.collect(call.gateway.certificate.lock().as_ref().map(|it| it.expires_secs));
     if call.gateway.settings.is_embedded {
         metrics.extend(call.client().metrics().await.map_err(Problem::from_read_error)?);
+    } else {
+        metrics.extend((call.gateway.settings.process_metrics)());
     }
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], prometheus_text(&metrics))
         .into_response())

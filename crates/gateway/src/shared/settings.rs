@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use chinwag_client::Client;
+use chinwag_client::metrics::Metric;
 use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::memory::MemoryPool;
 use chinwag_protocol::stall::StallDetector;
@@ -47,6 +48,8 @@ pub struct GatewaySettings {
     pub memory: MemoryPool,
     /// Returns the memory that the process occupies, in bytes, if it is known.
     pub resident_bytes: fn() -> Option<u64>,
+    /// Returns the metrics of the process. A gateway in a node serves those that the node reports instead.
+    pub process_metrics: fn() -> Vec<Metric>,
     /// Checks the tokens and requests of clients against the cluster's roles and credentials.
     pub authorizer: Authorizer,
 }
@@ -67,6 +70,7 @@ impl GatewaySettings {
             runtimes: Vec::new(),
             memory: MemoryPool::new(BODIES_BYTES_MAX).with_watch_capacity(3 * BODIES_BYTES_MAX),
             resident_bytes: || None,
+            process_metrics: Vec::new,
             authorizer,
         }
     }

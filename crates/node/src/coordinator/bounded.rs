@@ -137,7 +137,7 @@ impl Coordinator {
         };
         let BoundedGet { location, options, session, responder } = get;
         self.outcomes.bounded_by_replica.increment();
-        self.pending.lock().staleness.count_bounded(location.key.bucket, &location.bucket.name);
+        self.pending.lock().staleness.count_bounded(&view, &location.bucket);
         let session = session.map(|read| (read, clock));
         let found = FoundState::of_replica(&state);
         let response = self.build_get_response(&location, &view, found, session, [replica], &responder);

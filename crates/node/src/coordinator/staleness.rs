@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Coordinator;
 use super::outcomes::Responder;
 use super::pending::{CoordinatorAction, GetOutcome};
-use crate::buckets::{Bucket, bucket_id};
+use crate::buckets::Bucket;
 use crate::cluster::PEER_TIMEOUT;
 use crate::cluster::view::PerReplica;
 use crate::cluster::wire::{AcknowledgementReport, ClockReading, MissedWrites, PeerResponse};
@@ -284,9 +284,10 @@ impl Coordinator {
     }
 
     fn count_verdict(&self, read: &SuspectRead, verdict: Staleness) {
+        let view = self.peers.view();
         let mut pending = self.pending.lock();
         pending.checks_in_flight = pending.checks_in_flight.saturating_sub(1);
-        pending.staleness.count(bucket_id(&read.bucket), &read.bucket.name, read.level, verdict);
+        pending.staleness.count(&view, &read.bucket, read.level, verdict);
     }
 }
 

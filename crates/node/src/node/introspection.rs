@@ -37,7 +37,7 @@ pub struct NodeActivity {
     /// The number of tombstones purged because this node or a peer found that all primaries had seen the
     /// delete.
     pub tombstones_purged: u64,
-    /// The staleness verdicts for the reads that this node coordinated.
+    /// The staleness verdicts for the reads that this node coordinated in the buckets that still exist.
     pub verdicts: FreshnessCounts,
 }
 

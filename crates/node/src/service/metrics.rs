@@ -1,14 +1,18 @@
 //! Collects the values of the node's metrics from its components. [`catalog`] defines the metrics.
 
 pub(crate) mod catalog;
+pub(crate) mod health;
+
+use std::sync::Arc;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::admin::LinkState;
 use chinwag_protocol::auth::CredentialStatus;
 use chinwag_protocol::frame;
-use chinwag_protocol::metrics::{Metric, sample};
+use chinwag_protocol::metrics::{Histogram, Metric, sample};
 use chinwag_protocol::wire::{MemberChangeKind, MemberState};
-use chinwag_storage::{DataSize, HintBacklog, KeyCounts, StoreStatistics};
+use chinwag_storage::{DataSize, HintBacklog, KeyCounts, StoreStatistics, SyncObserver};
+use parking_lot::Mutex;
 
 use super::NodeService;
 use crate::buckets::{Bucket, bucket_id};
@@ -18,13 +22,33 @@ use crate::cluster::wire::NodeSizes;
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::OutcomeCounters;
 use crate::counters::{HighWaterMark, QueueLoad};
+use crate::environment::Environment;
 use crate::repair::anti_entropy::owned_pairs;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::serve;
 
-/// Collects all metrics of a node, in a fixed order.
+/// The state that a node keeps only for its metrics.
+pub(crate) struct MetricSources {
+    process: fn() -> Vec<Metric>,
+    sync_durations: Arc<Histogram>,
+    last_health_check: Mutex<Option<health::HealthCheck>>,
+}
+
+impl MetricSources {
+    /// Starts to observe the syncs of the environment's engine.
+    pub(crate) fn new(environment: &Environment) -> Self {
+        let sync_durations = Arc::<Histogram>::default();
+        let histogram = sync_durations.clone();
+        environment.engine.on_sync(SyncObserver(Arc::new(move |duration| histogram.observe(duration))));
+        Self { process: environment.process_metrics, sync_durations, last_health_check: Mutex::default() }
+    }
+}
+
+/// Collects all metrics of a node, in a fixed order. Contacts no other node.
 pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
-    let mut metrics = Vec::new();
+    let mut metrics = (service.metric_sources.process)();
+    cluster_version(service, &mut metrics);
+    metrics.extend(health::metrics(service));
     requests(service, &mut metrics);
     staleness(service, &mut metrics);
     membership(service, &mut metrics);
@@ -43,6 +67,13 @@ pub(crate) async fn metrics(service: &NodeService) -> Vec<Metric> {
     background(service, &mut metrics);
     queues(service, &mut metrics);
     metrics
+}
+
+fn cluster_version(service: &NodeService, metrics: &mut Vec<Metric>) {
+    let configuration = &service.peers.view().configuration;
+    let version = (configuration.id().epoch() > 0)
+        .then(|| sample(&[("version", &configuration.version().to_string())], 1));
+    metrics.push(catalog::CLUSTER_VERSION.with_samples(Vec::from_iter(version)));
 }
 
 fn requests(service: &NodeService, metrics: &mut Vec<Metric>) {
@@ -335,6 +366,9 @@ fn caches_and_engine(service: &NodeService, metrics: &mut Vec<Metric>) {
             .with_value(u64::try_from(prefetcher.blocked_time().as_millis()).unwrap_or(u64::MAX)),
     );
     metrics.push(catalog::STORAGE_WAITING_REQUESTS.with_value(prefetcher.parked() as u64));
+    metrics.push(
+        catalog::STORAGE_SYNC_DURATION.with_samples(service.metric_sources.sync_durations.samples(&[])),
+    );
     metrics.push(catalog::STORAGE_FLUSHES.with_value(engine.flushes));
     metrics.push(catalog::STORAGE_COMPACTIONS.with_value(engine.compactions));
     metrics.push(catalog::STORAGE_LEVEL0_FILES.with_value(engine.level0_files));

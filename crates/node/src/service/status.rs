@@ -38,6 +38,10 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeService {
     pub(super) async fn status(&self, check: LinkCheck) -> Response {
+        Response::Status(Box::new(self.collect_status(check).await))
+    }
+
+    pub(super) async fn collect_status(&self, check: LinkCheck) -> ClusterStatus {
         let (view, reports) = self.topology.collect_all_reports().await;
         let newest = &*view.configuration;
         let (diverged, reports): (NodeReports, NodeReports) =
@@ -70,7 +74,7 @@ impl NodeService {
             certificates,
             foreign,
         };
-        Response::Status(Box::new(snapshot.status(self.peers.me, staleness)))
+        snapshot.status(self.peers.me, staleness)
     }
 
     /// This node's settings that should be equal on all nodes.

@@ -126,6 +126,8 @@ pub(crate) fn environment_with(engine: Arc<dyn Engine>) -> Environment {
         congestion_control: None,
         idle_timer: Arc::default(),
         scheduling_delay: Environment::OS_SCHEDULING_DELAY,
+        process_metrics: Vec::new,
+        checks_health: false,
     }
 }
 

@@ -10,6 +10,7 @@
 mod failover;
 mod growth;
 mod merge_siblings;
+mod metrics;
 mod networks;
 mod replication;
 mod rules;

@@ -43,7 +43,7 @@ use super::writer::{
 };
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, Engine, EngineHealth, EngineStatistics, Metadata,
-    ReadError, ScanLimit, ScanPage, WriteBatch,
+    ReadError, ScanLimit, ScanPage, SyncObserver, WriteBatch,
 };
 use crate::format;
 
@@ -461,6 +461,10 @@ impl Engine for DiskEngine {
             free_bytes: files.free_bytes(),
             ..statistics
         }
+    }
+
+    fn on_sync(&self, observer: SyncObserver) {
+        self.writer.on_sync(observer);
     }
 
     fn durability(&self) -> Option<Durability> {

@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::{
     AdmissionError, CloseError, ColumnFamily, Commit, DiskReader, Durability, Engine, EngineHealth,
-    EngineRead, EngineStatistics, ErasureStatus, LossReport, ReadError, ScanLimit, ScanPage, WriteBatch,
+    EngineRead, EngineStatistics, ErasureStatus, LossReport, ReadError, ScanLimit, ScanPage, SyncObserver,
+    WriteBatch,
 };
 
 /// The behavior that an [`InterceptedEngine`] changes. The default methods change nothing.
@@ -143,6 +144,10 @@ impl Engine for InterceptedEngine {
 
     fn statistics(&self) -> EngineStatistics {
         self.inner.statistics()
+    }
+
+    fn on_sync(&self, observer: SyncObserver) {
+        self.inner.on_sync(observer);
     }
 
     fn durability(&self) -> Option<Durability> {

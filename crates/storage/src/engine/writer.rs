@@ -18,7 +18,8 @@ use super::commit::CommitTracker;
 use super::memtable::Memtable;
 use super::wal::WalBuffer;
 use super::{
-    AdmissionError, CloseError, ColumnFamily, Commit, CommitError, EngineHealth, Metadata, WriteBatch,
+    AdmissionError, CloseError, ColumnFamily, Commit, CommitError, EngineHealth, Metadata, SyncObserver,
+    WriteBatch,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -168,6 +169,10 @@ impl WalWriter {
 
     pub(super) fn memtables(&self) -> Memtables {
         Memtables(Arc::clone(&self.shared))
+    }
+
+    pub(super) fn on_sync(&self, observer: SyncObserver) {
+        self.shared.sync_observer.get_or_init(|| observer);
     }
 
     pub(super) fn admit(&self) -> Result<(), AdmissionError> {

@@ -310,7 +310,7 @@ impl<A> PendingGet<A> {
         let has_all_primaries = primaries.len() >= view.placement(location.group).read_replicas().len();
         let Some(missed) = self.read_quorum.missed_writes(location, (context.max_timestamp)(location)) else {
             let verdict = if has_all_primaries { Staleness::Fresh } else { Staleness::Unverified };
-            counts.count(location.key.bucket, &location.bucket.name, level, verdict);
+            counts.count(view, &location.bucket, level, verdict);
             return response.map(|outcome| CoordinatorAction::respond_with_staleness(*outcome, verdict));
         };
         let read = SuspectRead {

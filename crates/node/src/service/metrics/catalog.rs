@@ -1,6 +1,16 @@
 //! The names, types, labels and help texts of the node's metrics.
 
 chinwag_protocol::describe_metrics! {
+    CLUSTER_VERSION = Gauge("chinwag_cluster_version_info", ["version"]),
+        "Always 1. The label is the cluster version, which `chinwag cluster upgrade` raises. Absent until this node \
+         knows the cluster.";
+    CLUSTER_HEALTH = Gauge("chinwag_cluster_health", ["state"]),
+        "1 for the health that `chinwag cluster status` reports, and 0 for the other states: `healthy`, `rebalancing`, \
+         `degraded` and `starting`. The voters check the health every 10 s. Absent on other members, and on a voter \
+         that has no result from the last minute.";
+    PARTITIONS_UNDER_REPLICATED = Gauge("chinwag_cluster_partitions_under_replicated", []),
+        "Partitions of the whole cluster for which fewer than N complete replicas respond. Only the voters report \
+         this metric, together with the health.";
     REQUESTS = Counter("chinwag_requests_total", ["request", "outcome"]),
         "Client requests served or rejected by this node, by request type and outcome.";
     REQUEST_DURATION = Histogram("chinwag_request_duration_seconds", ["request"]),
@@ -171,6 +181,8 @@ chinwag_protocol::describe_metrics! {
          other than Linux, the time includes long reads of cached data.";
     STORAGE_WAITING_REQUESTS = Gauge("chinwag_storage_waiting_requests", []),
         "Requests that wait while other threads read their keys from a slow disk.";
+    STORAGE_SYNC_DURATION = Histogram("chinwag_storage_sync_duration_seconds", []),
+        "Latency of the syncs of the write-ahead log. One sync covers all writes since the previous sync.";
     STORAGE_FLUSHES = Counter("chinwag_storage_flushes_total", []),
         "Memtables written to SSTables.";
     STORAGE_COMPACTIONS = Counter("chinwag_storage_compactions_total", []),

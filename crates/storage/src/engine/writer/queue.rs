@@ -4,10 +4,10 @@ use super::{FrozenMemtable, StallDetector, WriterStart};
 use crate::engine::commit::CommitTracker;
 use crate::engine::memtable::{ActiveMemtable, Memtable};
 use crate::engine::wal::WalBuffer;
-use crate::engine::{AdmissionError, ColumnFamily, Metadata, WriteBatch};
+use crate::engine::{AdmissionError, ColumnFamily, Metadata, SyncObserver, WriteBatch};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The state that submitters and the writer thread share.
 #[derive(Debug)]
@@ -16,6 +16,7 @@ pub(super) struct WriteQueue {
     pub(super) progress: Arc<CommitTracker>,
     /// Signalled when the thread ends.
     pub(super) end: Condvar,
+    pub(super) sync_observer: OnceLock<SyncObserver>,
 }
 
 #[derive(Debug, Default)]
@@ -69,7 +70,12 @@ impl WriteQueue {
             last_batch,
             ..QueueState::default()
         };
-        Self { state: Mutex::new(state), progress: Arc::default(), end: Condvar::new() }
+        Self {
+            state: Mutex::new(state),
+            progress: Arc::default(),
+            end: Condvar::new(),
+            sync_observer: OnceLock::new(),
+        }
     }
 
     /// Fails all pending and future commits. The commits up to batch `last_attempted` fail with `reason`.

@@ -514,3 +514,57 @@ async fn stalled_disk_rejects_writes_within_a_second() {
     commit.wait().unwrap();
     script.writer.admit().unwrap();
 }
+
+/// A sink on tokio's paused clock. Each write takes a second, and the syncs take the given times.
+struct SlowSink(std::vec::IntoIter<Duration>);
+
+fn advance_clock(duration: Duration) {
+    // The clock advances in the first poll.
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    let _pending = std::pin::pin!(tokio::time::advance(duration)).poll(&mut context);
+}
+
+impl WalSink for SlowSink {
+    fn write(&mut self, _: &WalBuffer) -> Result<(), Arc<str>> {
+        advance_clock(Duration::from_secs(1));
+        Ok(())
+    }
+    fn sync(&mut self) -> Result<(), Arc<str>> {
+        advance_clock(self.0.next().unwrap());
+        if self.0.len() > 0 { Ok(()) } else { Err("the last sync fails".into()) }
+    }
+    fn close(&mut self) -> Result<(), Arc<str>> {
+        Ok(())
+    }
+    fn free_bytes(&mut self) -> Option<u64> {
+        None
+    }
+    fn is_flush_due(&self, _: usize) -> bool {
+        false
+    }
+    fn start_flush(&mut self, _: FrozenMemtable, _: Box<dyn FnOnce() + Send>) -> Result<(), Arc<str>> {
+        Err("no flush is due".into())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn observer_gets_the_duration_of_each_sync_without_that_of_the_write() {
+    let delays = [3, 700, 40].map(Duration::from_millis).to_vec();
+    for (policy, is_requested) in [
+        (SyncPolicy::Always, false),
+        (SyncPolicy::Every(Duration::from_millis(500)), false),
+        (SyncPolicy::OnRequest, true),
+    ] {
+        let sink = SlowSink(delays.clone().into_iter());
+        let (writer, driver) =
+            WalWriter::new(sink, policy, limits(STALL_TIMEOUT), reserve(), WriterStart::default());
+        let (sender, observed) = channel();
+        writer.on_sync(SyncObserver(Arc::new(move |duration| sender.send(duration).unwrap())));
+        for _ in &delays {
+            let batch = put("key", "value");
+            drop(writer.commit(if is_requested { batch.synced() } else { batch }));
+            while driver.step() == WriterStep::Worked {}
+        }
+        assert_eq!(Vec::from_iter(observed.try_iter()), delays, "{policy:?}");
+    }
+}

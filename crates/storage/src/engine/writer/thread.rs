@@ -4,6 +4,7 @@
 use super::queue::{CommitGroup, QueueState, WriteQueue};
 use super::space::FreeSpaceMonitor;
 use super::{StallDetector, SyncPolicy, WalSink};
+use crate::engine::SyncObserver;
 use crate::engine::commit::{CommitTracker, SteppedWriter};
 use crate::engine::wal::WalBuffer;
 use parking_lot::Mutex;
@@ -314,10 +315,15 @@ impl WriterCore {
 
     /// Syncs the WAL if it has unsynced writes.
     fn sync(&mut self) -> Result<(), Arc<str>> {
-        if self.unsynced_since.take().is_some() {
-            self.sink().sync()?;
+        if self.unsynced_since.take().is_none() {
+            return Ok(());
         }
-        Ok(())
+        let began = Instant::now();
+        let result = self.sink().sync();
+        if let Some(SyncObserver(observe)) = self.shared.sync_observer.get() {
+            observe(began.elapsed());
+        }
+        result
     }
 
     /// The time until the oldest unsynced write must be synced; `None` if the policy sets no deadline.
