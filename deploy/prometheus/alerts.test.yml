@@ -42,8 +42,8 @@ tests:
       - { series: 'chinwag_ring_members_unreachable{job="a replica is incomplete"}', values: 0+0x70 }
       - { series: 'chinwag_cluster_health{job="settings differ",instance="a",state="degraded"}', values: 1+0x70 }
       - { series: 'chinwag_cluster_health{job="settings differ",instance="b",state="degraded"}', values: 1+0x70 }
-      - { series: 'chinwag_cluster_version_info{job="no voter is scraped"}', values: 1+0x70 }
-      - { series: 'chinwag_cluster_version_info{job="all is well",instance="no voter"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_version_info{job="only some nodes are scraped"}', values: 1+0x70 }
+      - { series: 'chinwag_cluster_version_info{job="all is well",instance="f"}', values: 1+0x70 }
       - { series: 'chinwag_cluster_health{job="all is well",instance="a",state="healthy"}', values: 1+0x70 }
       - { series: 'chinwag_cluster_health{job="all is well",instance="a",state="degraded"}', values: 0+0x70 }
       - { series: 'chinwag_cluster_partitions_under_replicated{job="all is well",instance="a"}', values: 0+0x70 }
@@ -78,5 +78,5 @@ tests:
           - { labels: '{job="a credential expires",alertname="ChinwagCredentialExpires"}', value: 1 }
           - { labels: '{job="a replica is incomplete",alertname="ChinwagPartitionsLackReplicas"}', value: 1 }
           - { labels: '{job="settings differ",alertname="ChinwagClusterIsDegraded"}', value: 1 }
-          - { labels: '{job="no voter is scraped",alertname="ChinwagHealthIsUnknown"}', value: 1 }
+          - { labels: '{job="only some nodes are scraped",alertname="ChinwagHealthIsUnknown"}', value: 1 }
           - { labels: '{job="a disk is slow",alertname="ChinwagSyncsAreSlow"}', value: 1 }

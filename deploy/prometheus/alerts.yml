@@ -31,7 +31,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No node reports the health of the chinwag cluster"
-          description: "Only the voters report the health. Check that Prometheus scrapes every node, and run `chinwag cluster status`."
+          description: "At most five members report the health. Check that Prometheus scrapes every node, and run `chinwag cluster status`."
       - alert: ChinwagLinkIsFailing
         expr: sum by (job) (chinwag_links{state=~"failing|lossy"}) > 0
         for: 5m

@@ -152,8 +152,8 @@ pub struct Environment {
     pub scheduling_delay: Duration,
     /// Returns the metrics of the node's process. A simulated node has none.
     pub process_metrics: fn() -> Vec<Metric>,
-    /// Whether the node, while it is a voter, checks the cluster's health for its metrics. A simulation that reads no
-    /// such metrics saves the messages.
+    /// Whether the node may check the cluster's health in the background, for its metrics. A simulated node does not
+    /// by default.
     pub checks_health: bool,
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chinwag_client::admin::{BucketKind, BucketSettings, RingChange};
 use chinwag_client::metrics::prometheus_text;
 use chinwag_client::{Client, Consistency};
-use chinwag_fuzz_net::{Latency, LinkFaults, NodeSelector};
+use chinwag_fuzz_net::NodeSelector;
 use chinwag_node::Config;
 use chinwag_node::membership::{Name, Partitions};
 use chinwag_sim::SimCluster;
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::support::{RestartableCluster, poll_until};
 
 const PARTITIONS: u32 = 8;
-/// The time within which a voter has begun and finished a check of the health, in virtual time.
+/// The time within which a node has begun and finished a check of the health, in virtual time.
 const CHECK_TIME: Duration = Duration::from_secs(30);
 
 fn few_partitions(config: &mut Config) {
@@ -59,7 +59,7 @@ async fn deleted_and_missing_buckets_leave_no_series() {
         } else {
             bucket.get("key").consistency(Consistency::One).staleness(true).await.unwrap();
             for _ in 0..3 {
-                bucket.get("key").max_staleness(Duration::from_secs(5)).await.unwrap();
+                bucket.get("key").strict(true).max_staleness(Duration::from_secs(5)).await.unwrap();
                 sleep(Duration::from_secs(2)).await;
             }
             let fresh = samples(&cluster.nodes, "a", r#""temporary",level="one",verdict="fresh""#).await;
@@ -82,19 +82,17 @@ async fn get_that_ends_after_the_deletion_of_its_bucket_leaves_no_series() {
     let client = cluster.client("a");
     let bucket = create(&client, "temporary", BucketKind::Siblings).await;
     bucket.put("key", "value").consistency(Consistency::All).await.unwrap();
-    let slow = LinkFaults { latency: Latency::Fixed(Duration::from_secs(1)), ..LinkFaults::default() };
-    cluster.nodes.network().set_links(&NodeSelector::nodes(["c".to_owned()]), &NodeSelector::All, slow);
-    // The get is counted when the slow replica has responded.
+    let [a, c] = ["a", "c"].map(|name| NodeSelector::nodes([name.to_owned()]));
+    cluster.nodes.network().block(&c, &a);
+    // The get is counted only when the request to c has timed out.
     bucket.get("key").consistency(Consistency::One).await.unwrap();
     let is_deleted = async || {
-        let is_deleted = !cluster.nodes.node("a").unwrap().configuration().deleted_buckets().is_empty();
         assert_eq!(samples(&cluster.nodes, "a", "chinwag_reads_total").await, [""; 0]);
-        is_deleted
+        !cluster.nodes.node("a").unwrap().configuration().deleted_buckets().is_empty()
     };
-    let admin = client.admin();
-    let (deleted, ()) =
-        tokio::join!(biased; admin.delete_bucket("temporary"), poll_until("a knows", is_deleted));
-    deleted.unwrap();
+    let operator = cluster.client("b");
+    let deletion = async { operator.admin().delete_bucket("temporary").await.unwrap() };
+    tokio::join!(biased; deletion, poll_until("a knows of the deletion", is_deleted));
     sleep(Duration::from_secs(10)).await;
     assert_eq!(samples(&cluster.nodes, "a", "temporary").await, [""; 0]);
 }
@@ -171,7 +169,7 @@ async fn health_metrics_follow_the_cluster_and_are_absent_while_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_voters_report_the_health_and_they_count_partitions_of_other_nodes() {
+async fn five_running_members_report_the_health_of_the_whole_cluster() {
     let mut cluster = SimCluster::new(1);
     let names = ["a", "b", "c", "d", "e", "f"];
     for name in names {
@@ -180,16 +178,18 @@ async fn only_voters_report_the_health_and_they_count_partitions_of_other_nodes(
     cluster.node("a").unwrap().init_cluster().await.unwrap();
     sleep(CHECK_TIME).await;
     let configuration = cluster.node("a").unwrap().configuration();
-    let is_voter = |name: &&str| configuration.voters().any(|it| it == Name::new(*name).unwrap().id());
-    let (voters, others): (Vec<_>, Vec<_>) = names.into_iter().partition(is_voter);
-    assert_eq!(health(&cluster, others[0]).await, [""; 0]);
+    let mut reporting = Vec::new();
+    for name in names {
+        reporting.extend((health(&cluster, name).await == ["healthy", "0"]).then_some(name));
+    }
+    assert_eq!(reporting.len(), 5);
 
-    let lost = Name::new(others[0]).unwrap().id();
+    let lost = Name::new(reporting[0]).unwrap().id();
     let owned = configuration.placements().filter(|(_, placement)| placement.contains(lost)).count();
     assert!((1..PARTITIONS as usize).contains(&owned));
-    cluster.kill(others[0]).await.unwrap();
+    cluster.kill(reporting[0]).await.unwrap();
     sleep(CHECK_TIME).await;
-    for voter in voters {
-        assert_eq!(health(&cluster, voter).await, ["degraded", &owned.to_string()]);
+    for (name, _) in cluster.running() {
+        assert_eq!(health(&cluster, name).await, ["degraded", &owned.to_string()]);
     }
 }

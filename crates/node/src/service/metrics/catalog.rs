@@ -6,11 +6,11 @@ chinwag_protocol::describe_metrics! {
          knows the cluster.";
     CLUSTER_HEALTH = Gauge("chinwag_cluster_health", ["state"]),
         "1 for the health that `chinwag cluster status` reports, and 0 for the other states: `healthy`, `rebalancing`, \
-         `degraded` and `starting`. The voters check the health every 10 s. Absent on other members, and on a voter \
-         that has no result from the last minute.";
+         `degraded` and `starting`. Up to five members check the health every 10 s. Absent on other nodes, and on a \
+         node that has no result from the last minute.";
     PARTITIONS_UNDER_REPLICATED = Gauge("chinwag_cluster_partitions_under_replicated", []),
-        "Partitions of the whole cluster for which fewer than N complete replicas respond. Only the voters report \
-         this metric, together with the health.";
+        "Partitions of the whole cluster for which fewer than N complete replicas respond. Reported by the \
+         members that check the health.";
     REQUESTS = Counter("chinwag_requests_total", ["request", "outcome"]),
         "Client requests served or rejected by this node, by request type and outcome.";
     REQUEST_DURATION = Histogram("chinwag_request_duration_seconds", ["request"]),

@@ -1,7 +1,7 @@
 //! The metrics of the cluster's health, which come from the cluster status.
 //!
 //! A status needs a report from every node. The status is therefore collected in the background, so that no scrape
-//! waits for a peer, and only by the voters, so that the cost is linear in the size of the cluster.
+//! waits for a peer, and only by a few members, so that the cost is linear in the size of the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::{NodeService, catalog};
 use crate::cluster::links::LinkCheck;
 
+/// The number of members that check the health.
+const CHECKING_MEMBERS: usize = 5;
 /// The pause before each check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// An older result is not exported, because the health is then unknown.
@@ -28,7 +30,7 @@ pub(super) struct HealthCheck {
     under_replicated: u64,
 }
 
-/// Checks the cluster's health whenever this node is a voter, until the node stops.
+/// Checks the cluster's health whenever this node is among the first reachable members, until the node stops.
 pub(crate) async fn run(service: Arc<NodeService>) {
     let checking = async {
         loop {
@@ -41,7 +43,9 @@ pub(crate) async fn run(service: Arc<NodeService>) {
 }
 
 async fn check(service: &NodeService) -> Option<HealthCheck> {
-    if !service.peers.view().configuration.voters().any(|voter| voter == service.peers.me) {
+    let view = service.peers.view();
+    let reachable = view.configuration.current_members().filter(|&member| view.is_reachable(member));
+    if !reachable.take(CHECKING_MEMBERS).any(|member| member == service.peers.me) {
         return None;
     }
     let began = Instant::now();
