@@ -12,7 +12,8 @@ function decode(values: string[]): Y.Doc {
   return document;
 }
 
-const encode = (document: Y.Doc) => toBase64(Y.encodeStateAsUpdate(document));
+/** Returns the value that stores a document. */
+export const encode = (document: Y.Doc) => toBase64(Y.encodeStateAsUpdate(document));
 
 /** Returns the text of one version of a note. */
 export const textOf = (value: string) => decode([value]).getText().toString();
@@ -42,6 +43,8 @@ export class Notebook extends LocalCopy {
     const stored = this.get(id)?.value;
     const last = this.lastEdit;
     const document = last?.id === id && last.value === stored ? last.document : decode(stored ? [stored] : []);
+    // If the store fails, no later edit may include this change.
+    this.lastEdit = undefined;
     change(document.getText());
     this.put(id, encode(document));
     this.lastEdit = { id, value: this.get(id)!.value, document };

@@ -1,8 +1,8 @@
 // The web page. The parameter `device` of its URL names the copy in localStorage. `node` and `url` are the name and the URL of a node.
 
-import { simpleDiffString } from "lib0/diff";
 import createClient from "openapi-fetch";
 import type { paths } from "./api.js";
+import { NoteEditor } from "./editor.ts";
 import { Notebook, textOf } from "./notes.ts";
 import type { LocalStore } from "./sync.ts";
 
@@ -24,6 +24,9 @@ const store: LocalStore = {
   keys: () => Object.keys(localStorage).flatMap((it) => (it.startsWith(`${device}/`) ? it.slice(device.length + 1) : [])),
 };
 const notebook = new Notebook(createClient<paths>({ baseUrl, fetch: fetchWithFaults }), store);
+const editors = new WeakMap<Element, NoteEditor>();
+/** The edited values that localStorage has refused, by note. They exist only in this window. */
+const unsaved = new Map<string, string>();
 let waiting = new AbortController();
 let connection = "Connecting";
 
@@ -60,47 +63,71 @@ function afterLocalChange(): void {
   render();
 }
 
+function saveEdits(): void {
+  for (const [id, value] of unsaved) {
+    try {
+      notebook.put(id, value);
+      unsaved.delete(id);
+    } catch (error) {
+      if (!(error instanceof DOMException)) throw error;
+    }
+  }
+}
+
+/** Returns a click handler that makes a change, and tells the user if the change fails. */
+const changing = (change: () => void) => () => {
+  const alert = document.querySelector("[role=alert]")!;
+  try {
+    change();
+    alert.textContent = "";
+  } catch (error) {
+    alert.textContent = `The change was not saved: ${(error as Error).message}`;
+  }
+  afterLocalChange();
+};
+
 function createCard(id: string): HTMLElement {
   const card = document.querySelector("template")!.content.firstElementChild!.cloneNode(true) as HTMLElement;
-  const area = card.querySelector("textarea")!;
   const [restore, remove] = card.querySelectorAll("button");
   card.id = `note-${id}`;
-  area.oninput = () => {
+  const onEdit = (value: string) => {
     card.querySelector("aside")!.replaceChildren();
-    notebook.edit(id, (text) => {
-      const { index, remove, insert } = simpleDiffString(text.toString(), area.value);
-      text.delete(index, remove);
-      text.insert(index, insert);
-    });
+    unsaved.set(id, value);
+    saveEdits();
     afterLocalChange();
   };
-  restore!.onclick = () => (notebook.edit(id, () => {}), afterLocalChange());
-  remove!.onclick = () => (notebook.delete(id), afterLocalChange());
+  editors.set(card, new NoteEditor(card.querySelector("textarea")!, onEdit));
+  restore!.onclick = changing(() => notebook.edit(id, () => {}));
+  remove!.onclick = changing(() => (notebook.delete(id), unsaved.delete(id)));
   return card;
 }
 
+function stateOf(id: string): string {
+  if (unsaved.has(id)) return "Not saved: the browser's storage is full. Shorten or delete a note.";
+  const { pending, refusal, isMissing } = notebook.get(id)!;
+  return refusal ?? (isMissing ? "The cluster no longer has this note" : pending ? "Saved on this device" : "Synced");
+}
+
 function render(): void {
-  const ids = notebook.ids().filter((id) => notebook.get(id)?.pending !== "delete");
+  const stored = notebook.ids().filter((id) => notebook.get(id)?.pending !== "delete");
+  const ids = [...new Set([...stored, ...unsaved.keys()])].sort();
   for (const card of [...list.children]) if (!ids.includes(card.id.slice("note-".length))) card.remove();
   for (const [position, id] of ids.entries()) {
     const card = document.getElementById(`note-${id}`) ?? list.insertBefore(createCard(id), list.children[position] ?? null);
-    const { pending, refusal, isMissing } = notebook.get(id)!;
-    const area = card.querySelector("textarea")!;
-    const { index, remove, insert } = simpleDiffString(area.value, notebook.read(id) ?? "");
-    // Replacing only the changed range keeps the user's cursor in place.
-    if (remove || insert) area.setRangeText(insert, index, index + remove, "preserve");
-    card.classList.toggle("missing", isMissing === true);
-    const state = isMissing ? "The cluster no longer has this note" : pending ? "Saved on this device" : "Synced";
-    card.querySelector("small")!.textContent = refusal ?? state;
+    const item = notebook.get(id);
+    if (item) editors.get(card)!.merge(item.value);
+    card.classList.toggle("unsaved", unsaved.has(id));
+    card.classList.toggle("missing", item?.isMissing === true && !unsaved.has(id));
+    card.querySelector("small")!.textContent = stateOf(id);
   }
   document.querySelector("output")!.textContent = connection;
 }
 
 document.title = document.querySelector("h1")!.textContent = `Notes on the ${device}`;
 document.querySelector("#node")!.textContent = `This window uses node ${parameters.get("node") ?? "a"} at ${baseUrl}.`;
-document.querySelector("button")!.onclick = () => {
-  notebook.edit(`${Date.now()}-${crypto.randomUUID()}`, () => {});
-  afterLocalChange();
+document.querySelector("button")!.onclick = changing(() => notebook.edit(`${Date.now()}-${crypto.randomUUID()}`, () => {}));
+window.onbeforeunload = (event) => {
+  if (unsaved.size > 0) event.preventDefault();
 };
 offline.onchange = afterLocalChange;
 // Another window of the same device has changed the storage.
@@ -112,6 +139,7 @@ for (;;) {
   waiting = new AbortController();
   let pause = 0;
   try {
+    saveEdits();
     await navigator.locks.request(device, () => notebook.sync());
     connection = "Caught up";
     render();

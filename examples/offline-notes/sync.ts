@@ -158,7 +158,8 @@ export class LocalCopy {
     if (!sent.pending || sent.refusal) return;
     // Without a context, the cluster has no version to delete.
     if (sent.pending === "delete" && !sent.context) return this.forget(id);
-    this.update(id, { unconfirmed: sent.value });
+    // A delete needs no second copy of the value, for which a full store would have no room.
+    if (sent.pending === "put") this.update(id, { unconfirmed: sent.value });
     // With a strict quorum, the watch finds this write through any node.
     const query = { key: this.keys.prefix + id, strict: true };
     const header = { "Chinwag-Context": sent.context };

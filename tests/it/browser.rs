@@ -44,16 +44,18 @@ impl Browser {
         browser
     }
 
+    async fn try_post(&self, path: &str, body: Value) -> Value {
+        curl(&format!("{}{path}", self.session), &["--json", &body.to_string()]).await.json()["value"].take()
+    }
+
     pub(crate) async fn post(&self, path: &str, body: Value) -> Value {
-        let response = curl(&format!("{}{path}", self.session), &["--json", &body.to_string()]).await.json()
-            ["value"]
-            .take();
+        let response = self.try_post(path, body).await;
         assert!(response["error"].is_null(), "{response}");
         response
     }
 
     pub(crate) async fn evaluate(&self, expression: &str) -> Value {
-        self.post("/execute/sync", json!({ "script": format!("return {expression}"), "args": [] })).await
+        self.post("/execute/sync", script(expression)).await
     }
 
     /// Clicks the center of the first element that matches `xpath`. Fails if another element covers that point.
@@ -75,13 +77,27 @@ impl Browser {
         .await;
     }
 
+    /// Types `keys` in place of the text of the field `id`.
+    pub(crate) async fn fill(&self, id: &str, keys: &str) {
+        self.evaluate(&format!(
+            "(field => (field.focus(), field.select()))(document.getElementById('{id}'))"
+        ))
+        .await;
+        self.press(keys).await;
+    }
+
     pub(crate) async fn wait_for_text(&self, text: &str) {
         wait_until(text, async || {
-            let shown = self.evaluate("document.body.innerText").await;
-            satisfied(shown.as_str().unwrap().contains(text), shown)
+            // The script can fail while the page reloads.
+            let shown = self.try_post("/execute/sync", script("document.body.innerText")).await;
+            satisfied(shown.as_str().is_some_and(|shown| shown.contains(text)), shown)
         })
         .await;
     }
+}
+
+fn script(expression: &str) -> Value {
+    json!({ "script": format!("return {expression}"), "args": [] })
 }
 
 impl Drop for Browser {

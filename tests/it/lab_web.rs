@@ -168,6 +168,38 @@ async fn challenge_is_solved_by_dropping_one_message() {
 
 #[cfg(feature = "long")]
 #[tokio::test]
+async fn only_a_change_to_an_earlier_state_discards_the_later_commands() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_server, url) = serve(directory.path()).await;
+    let browser = Browser::open(&url).await;
+    wait_until_idle(&browser).await;
+    click(&browser, &["Put", "Node b, running", "Kill", "Previous command", "Export", "History"]).await;
+    assert_eq!(text_of(&browser, "#position").await, "4 of 5");
+    assert_shows(&browser, "#transcript", &["Download history.jsonl"]).await;
+
+    for (command, selector, text) in [
+        ("help kill", "#transcript > :last-child", "disk="),
+        ("store b", "#transcript > :last-child", "b: cart"),
+        ("diagram svg=out.svg", "#transcript > :last-child", "Download out.svg"),
+        ("expect hints a 7", "#transcript > :last-child", "expectation failed"),
+        ("mark", "#error", "only after the last command"),
+    ] {
+        browser.fill("command", &format!("{command}{ENTER}")).await;
+        wait_until_idle(&browser).await;
+        assert_shows(&browser, selector, &[text]).await;
+        assert_eq!(text_of(&browser, "#position").await, "4 of 5", "{command}");
+    }
+
+    browser.post("/refresh", json!({})).await;
+    wait_until_idle(&browser).await;
+    assert_shows(&browser, "#transcript > :last-child", &["kill b"]).await;
+    click(&browser, &["Previous command", "Previous command", "Heal"]).await;
+    assert_eq!(text_of(&browser, "#position").await, "4 of 4");
+    assert_fits_and_logs_nothing(&browser).await;
+}
+
+#[cfg(feature = "long")]
+#[tokio::test]
 async fn server_rejects_other_sites_and_large_bodies_and_touches_no_files() {
     let directory = tempfile::tempdir().unwrap();
     write(directory.path().join("private.lab"), "cluster a").unwrap();

@@ -90,6 +90,20 @@ const EXPORT_ALL: &str = "(async () => {
     return Promise.all(files);
 })()";
 
+/// A script that chooses the last option of the first chart's menu and resizes the chart. It returns the chosen
+/// option, and the option after the chart was drawn again.
+const CHOOSE_AND_RESIZE: &str = "new Promise(resolve => {
+    const chart = document.querySelector('.chart');
+    const menu = chart.querySelector('select');
+    menu.selectedIndex = menu.length - 1;
+    menu.dispatchEvent(new Event('change'));
+    new MutationObserver(() => {
+        const redrawn = chart.querySelector('select');
+        if (redrawn && redrawn !== menu) resolve([menu.value, redrawn.value]);
+    }).observe(chart, { childList: true, subtree: true });
+    chart.style.width = '300px';
+})";
+
 /// Checks that all charts of a page are drawn, fit a phone's screen and can be exported.
 async fn assert_charts_work(page: &Path) {
     let browser = Browser::open(&format!("file://{}", page.display())).await;
@@ -123,6 +137,8 @@ async fn assert_charts_work(page: &Path) {
         .await;
     browser.wait_for_text("out of\t").await;
     assert_eq!(browser.evaluate("document.documentElement.scrollWidth").await, 400);
+    let choices = browser.evaluate(CHOOSE_AND_RESIZE).await;
+    assert_eq!(choices[1], choices[0]);
     assert_eq!(browser.post("/se/log", json!({ "type": "browser" })).await, json!([]));
 }
 

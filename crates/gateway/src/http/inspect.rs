@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chinwag_client::admin::BucketKind;
 use chinwag_client::metrics::{Metric, MetricSample};
 use chinwag_client::wire::{MemberInfo, MemberState};
 use chinwag_client::{Client, GetResult, RequestError};
@@ -48,8 +49,12 @@ struct NodeCounters {
 pub(crate) struct KeyReplicas {
     /// The key's partition.
     partition: u16,
+    /// The kind of the key's bucket.
+    kind: BucketKind,
     /// The key's primary replicas, in preference order.
     replicas: Vec<KeyReplica>,
+    /// Whether two of the replicas that could be read have different siblings, set members or hash fields.
+    values_differ: bool,
 }
 
 /// One replica of a key.
@@ -117,14 +122,24 @@ pub(crate) async fn replicas(call: ApiCall) -> HandlerResult {
     let read_locally = |node: Client| async move {
         node.bucket(call.bucket()).get(key.clone()).local(true).include_metadata(true).await
     };
-    let requests = location.owners.into_iter().map(|name| async move {
-        let result = match members.iter().find(|member| member.name == name) {
+    let requests = location.owners.iter().map(|name| async move {
+        match members.iter().find(|member| member.name == *name) {
             Some(member) if !kind.has_registers() => query_node(call, member, read_locally).await,
             _ => None,
-        };
-        KeyReplica { name, state: result.and_then(ReplicaVersions::from_get) }
+        }
     });
-    Ok(json(&KeyReplicas { partition: location.partition, replicas: join_all(requests).await }))
+    let results = join_all(requests).await;
+    let values_differ = have_different_values(results.iter().flatten());
+    let states = results.into_iter().map(|result| result.and_then(ReplicaVersions::from_get));
+    let replicas =
+        location.owners.into_iter().zip(states).map(|(name, state)| KeyReplica { name, state }).collect();
+    Ok(json(&KeyReplicas { partition: location.partition, kind, replicas, values_differ }))
+}
+
+fn have_different_values<'a>(results: impl Iterator<Item = &'a GetResult>) -> bool {
+    let mut values =
+        results.map(|result| (&result.siblings, &result.conflicting_deletes, &result.collection));
+    values.next().is_some_and(|first| values.any(|other| other != first))
 }
 
 /// Sends `request` to `member`. Returns `None` if the member is down or the request fails.
@@ -154,4 +169,25 @@ fn sum_by_label(metrics: &[Metric], name: &str, label: &str) -> BTreeMap<String,
         }
     }
     sums
+}
+
+#[cfg(test)]
+mod tests {
+    use chinwag_client::Context;
+    use chinwag_client::typed::TypedValue;
+
+    use super::*;
+
+    #[test]
+    fn replicas_differ_by_the_members_of_a_set_although_none_has_a_sibling() {
+        let absent = || GetResult::new(Vec::new(), Context::default());
+        let set = |member: &'static str| {
+            let mut result = absent();
+            result.collection = Some(TypedValue::Set([member.into()].into()));
+            result
+        };
+        assert!(!have_different_values([set("tea"), set("tea")].iter()));
+        assert!(have_different_values([set("tea"), set("tea"), set("milk")].iter()));
+        assert!(have_different_values([absent(), set("tea")].iter()));
+    }
 }

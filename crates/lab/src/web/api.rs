@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::guide::LabGuide;
-use super::recording::{LabRecording, RecordingError};
+use super::recording::{LabRecording, RecordingEffect, RecordingError};
 use crate::challenge::{BuiltInChallenge, CHALLENGES};
 use crate::lesson::{LESSONS, Lesson};
 
@@ -90,8 +90,11 @@ impl PageBackend {
             }
             PageRequest::Change { revision, change } => {
                 let result = self.apply(revision, change);
-                let kept_frames = match result {
-                    Ok(unchanged) => unchanged,
+                let kept_frames = match &result {
+                    Ok(RecordingEffect::Kept(unchanged)) => *unchanged,
+                    Ok(RecordingEffect::Inspected(output)) => {
+                        return json!({ "revision": self.revision, "inspection": output });
+                    }
                     Err(ChangeError::OutdatedPage) => 0,
                     Err(_) => self.recording.frame_count(),
                 };
@@ -106,14 +109,15 @@ impl PageBackend {
         }
     }
 
-    /// Returns the number of unchanged frames.
-    fn apply(&mut self, revision: u64, change: RecordingChange) -> Result<usize, ChangeError> {
+    fn apply(&mut self, revision: u64, change: RecordingChange) -> Result<RecordingEffect, ChangeError> {
         if revision != self.revision {
             return Err(ChangeError::OutdatedPage);
         }
         self.revision += 1;
-        Ok(match change {
-            RecordingChange::Execute { after, command } => self.recording.execute(after, &command)?,
+        let kept_frames = match change {
+            RecordingChange::Execute { after, command } => {
+                return Ok(self.recording.execute(after, &command)?);
+            }
             RecordingChange::Advance => self.recording.advance_guide()?,
             RecordingChange::Undo => self.recording.undo()?,
             RecordingChange::Lesson(name) => {
@@ -131,6 +135,7 @@ impl PageBackend {
                 self.recording = LabRecording::sandbox()?;
                 0
             }
-        })
+        };
+        Ok(RecordingEffect::Kept(kept_frames))
     }
 }

@@ -4,7 +4,8 @@ use serde::Serialize;
 
 use super::guide::LabGuide;
 use super::page;
-use crate::language::SyntaxError;
+use crate::language::command::{Command, Statement};
+use crate::language::{Parser, SyntaxError};
 use crate::messages::MessageTopic;
 use crate::session::{CommandOutput, Lab};
 use crate::simulation::LabSnapshot;
@@ -61,6 +62,15 @@ pub(super) struct RecordingUpdate<'a> {
     frames: &'a [Frame],
 }
 
+/// The effect of a request on a recording.
+#[derive(Debug)]
+pub(super) enum RecordingEffect {
+    /// The frames after this number of frames were replaced.
+    Kept(usize),
+    /// A command has inspected an earlier state, with this output. The recording is unchanged.
+    Inspected(CommandOutput),
+}
+
 /// A command was not executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordingError {
@@ -70,6 +80,9 @@ pub enum RecordingError {
     /// The command has a line break, so an exported script would not reproduce it.
     #[error("a command must be a single line")]
     LineBreak,
+    /// The command does not change the cluster, but would change the output of commands that are already recorded.
+    #[error("this command works only after the last command")]
+    NotAtEnd,
     /// The recording, with this number of commands, is as large as a browser can be expected to load.
     #[error("the recording has reached its limit of {RECORDING_MIB_MAX} MiB after {0} commands")]
     TooLarge(usize),
@@ -81,6 +94,7 @@ impl RecordingError {
         match self {
             Self::Syntax(error) => error.hint.as_deref(),
             Self::LineBreak => None,
+            Self::NotAtEnd => Some("move the slider to the end; Undo removes the last command"),
             Self::TooLarge(_) => {
                 Some("all stores are recorded after each command; use fewer commands or keys")
             }
@@ -140,15 +154,43 @@ impl LabRecording {
         Ok(unchanged)
     }
 
-    /// Executes a command of the user in place of all but the first `count` commands. The set-up of a
-    /// challenge is kept. `cluster` starts a new recording. Returns the number of unchanged frames.
-    pub(super) fn execute(&mut self, count: usize, command: &str) -> Result<usize, RecordingError> {
-        if command.split_whitespace().next() != Some("cluster") {
-            return self.record(count.max(self.guide.setup_steps), command);
+    /// Executes a command of the user in the state after the first `count` commands. Only a command that changes
+    /// the cluster replaces the later commands, and the set-up of a challenge is kept. `cluster` starts a new
+    /// recording.
+    pub(super) fn execute(&mut self, count: usize, command: &str) -> Result<RecordingEffect, RecordingError> {
+        if command.split_whitespace().next() == Some("cluster") {
+            self.record(0, command)?;
+            self.guide = LabGuide::default();
+            return Ok(RecordingEffect::Kept(0));
         }
-        self.record(0, command)?;
-        self.guide = LabGuide::default();
-        Ok(0)
+        let kept = count.max(self.guide.setup_steps);
+        if count < self.frames.len() {
+            match self.parse_after(kept, command)? {
+                None
+                | Some(
+                    Statement::Help(_)
+                    | Statement::Expect(_)
+                    | Statement::Command(
+                        Command::Inspect(_) | Command::Svg(..) | Command::ExportHistory(..) | Command::Judge,
+                    ),
+                ) => return Ok(RecordingEffect::Inspected(self.lab_after(count)?.execute(command)?)),
+                Some(Statement::Allow | Statement::Command(Command::Mark | Command::Goal(..))) => {
+                    return Err(RecordingError::NotAtEnd);
+                }
+                Some(
+                    Statement::Cluster(_)
+                    | Statement::Command(
+                        Command::Process(_)
+                        | Command::Operator(_)
+                        | Command::Network(_)
+                        | Command::Message(..)
+                        | Command::Client(..)
+                        | Command::Time(_),
+                    ),
+                ) => {}
+            }
+        }
+        self.record(kept, command).map(RecordingEffect::Kept)
     }
 
     /// Discards the last command, unless it belongs to the set-up of a challenge. Returns the number of remaining frames.
@@ -199,6 +241,15 @@ impl LabRecording {
         };
         self.frames.push(Frame::new(command.trim().to_owned(), output, self.lab.snapshot()));
         Ok(self.frames.len() - 1)
+    }
+
+    /// Parses `command` with the nodes, clients and permissions that exist after the first `count` commands.
+    fn parse_after(&self, count: usize, command: &str) -> Result<Option<Statement>, SyntaxError> {
+        let mut parser = Parser::default();
+        for frame in self.frames.iter().take(count) {
+            parser.parse(&frame.command)?;
+        }
+        parser.parse(command)
     }
 
     /// Restores an earlier state, by executing the first `count` commands in a new lab.

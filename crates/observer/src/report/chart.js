@@ -36,9 +36,11 @@ function formatTooltip(datum, escape, columns) {
   return `<table>${rows.join("")}</table>`;
 }
 
-function draw(plot, { columns, rows, spec }, width) {
+// The menus keep their choices from `previousView`, if the chart was drawn before.
+function draw(plot, { columns, rows, spec }, width, previousView) {
   const values = rows.map(row => Object.fromEntries(columns.map((name, index) => [name, row[index]])));
-  const params = [{ name: "chartWidth", value: width }, ...(spec.params ?? [])];
+  const withChoice = param => (previousView && param.bind?.input ? { ...param, value: previousView.signal(param.name) } : param);
+  const params = [{ name: "chartWidth", value: width }, ...(spec.params ?? []).map(withChoice)];
   const autosize = { type: "fit-x", contains: "padding" };
   const tooltip = { formatTooltip: (datum, escape) => formatTooltip(datum, escape, columns) };
   // With `ast`, Vega interprets expressions, because the page's security policy forbids eval.
@@ -89,7 +91,7 @@ for (const element of document.querySelectorAll(".chart")) {
     drawnWidth = width;
     drawing = Promise.resolve(drawing).then(previous => {
       previous?.finalize();
-      return draw(plot, chart, width);
+      return draw(plot, chart, width, previous?.view);
     });
   };
   redraw();

@@ -32,31 +32,43 @@ export const sum = (numbers) => numbers.reduce((total, number) => total + number
 export const count = (number) => number?.toLocaleString("en") ?? "?";
 export const rounded = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format;
 export const percent = (fraction) => `${rounded(100 * fraction)}%`;
-export const duration = (ms) => (ms < 1000 ? `${rounded(ms.toFixed(2))} ms` : `${rounded(ms / 1000)} s`);
+/** Formats a number that precedes a unit, where a suffix such as "K" would read as part of the unit. */
+export const amount = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, maximumFractionDigits: 0, roundingPriority: "morePrecision" }).format;
+export const duration = (ms) => (ms < 1000 ? `${amount(ms.toFixed(2))} ms` : `${amount(ms / 1000)} s`);
+
+/** The token of this page load, and the reason why the gateway rejected the token of the previous one. */
+export const { token, rejection } = sessionStorage;
+sessionStorage.removeItem("rejection");
+
+/** Loads the page again with only `session` in its storage, so that nothing that one token has read remains for another. */
+export function restart(session = {}) {
+  sessionStorage.clear();
+  Object.assign(sessionStorage, session);
+  location.reload();
+}
 
 /** Returns true while the page waits for a token, without which the gateway serves no data. */
 export const isSignedOut = () => document.body.classList.contains("signed-out");
 
-/** Replaces the page with the sign-in form. `rejection` is the reason why a token was rejected, if one was sent. */
-function signOut(rejection) {
-  $("sign-out").hidden = true;
+function showSignIn() {
   document.body.classList.add("signed-out");
   $("rejection").replaceChildren(...prose(rejection ? `The token was rejected: ${rejection}.` : ""));
   $("login").hidden = false;
   $("token").focus();
 }
 
-/** Fetches `path` with the stored token. Throws on any error response except `no-value`. */
+/** Fetches `path` with the token. Throws on any error response except `no-value`. */
 export async function request(path, { headers = {}, ...options } = {}) {
-  const { token } = sessionStorage;
   if (token) headers = { ...headers, Authorization: `Bearer ${token}` };
   const response = await fetch(path, { headers, signal: AbortSignal.timeout(10_000), ...options });
   if (response.status < 400) return response;
   // The error page of a proxy is not JSON.
   const problem = await response.json().catch(() => ({ detail: `HTTP status ${response.status}` }));
   if (problem.code === "no-value") return response;
-  // A late response to an earlier token says nothing about the current token.
-  if (response.status === 401 && token === sessionStorage.token) signOut(token && problem.detail);
+  if (response.status === 401) {
+    if (token) restart({ rejection: problem.detail });
+    else showSignIn();
+  }
   throw new Error(problem.hint ? `${problem.detail}. Hint: ${problem.hint}` : problem.detail);
 }
 

@@ -1,7 +1,7 @@
 // The dashboard's entry point. The page is an ordinary HTTP client of the gateway that served it.
 
 import { drawCharts, recordActivity } from "./activity.js";
-import { $, getJson, isSignedOut } from "./common.js";
+import { $, getJson, isSignedOut, restart, token } from "./common.js";
 import { assess, showCluster, showVerdict } from "./health.js";
 import { showBuckets } from "./keys.js";
 import { showLinks } from "./links.js";
@@ -10,7 +10,6 @@ import { showSizes } from "./sizes.js";
 const REFRESH_MS = 2000;
 
 async function refresh() {
-  const { token } = sessionStorage;
   try {
     const time = Date.now();
     const sizes = getJson("v1/sizes").catch((error) => error);
@@ -24,7 +23,6 @@ async function refresh() {
     document.body.classList.remove("outdated");
     showSizes(await sizes);
   } catch (error) {
-    if (token !== sessionStorage.token) return;
     if (isSignedOut()) showVerdict("", "Not signed in", []);
     else showVerdict("", "Unknown", [`Cannot refresh the dashboard: ${error.message}`]);
     document.body.classList.add("outdated");
@@ -33,20 +31,12 @@ async function refresh() {
 
 $("credentials").onsubmit = (event) => {
   event.preventDefault();
-  sessionStorage.token = $("token").value.trim();
-  $("credentials").reset();
-  $("rejection").replaceChildren();
-  $("login").hidden = true;
-  $("sign-out").hidden = false;
-  document.body.classList.remove("signed-out");
-  showVerdict("", "Loading", []);
-  refresh();
+  restart({ token: $("token").value.trim() });
 };
-$("sign-out").hidden = !sessionStorage.token;
-$("sign-out").onclick = () => {
-  sessionStorage.removeItem("token");
-  location.reload();
-};
+$("sign-out").hidden = !token;
+$("sign-out").onclick = () => restart();
+// The Back button can restore a page that was loaded with an earlier token.
+addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
 addEventListener("resize", drawCharts);
 drawCharts();
 

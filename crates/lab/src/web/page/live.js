@@ -55,14 +55,26 @@ class LivePlayer extends Player {
   }
 
   async sendChange(change) {
-    this.receive(await this.request({ type: "change", revision: this.revision, change }));
+    const response = await this.request({ type: "change", revision: this.revision, change });
+    if (response.inspection) this.showInspection(change.execute, response);
+    else this.receive(response);
+  }
+
+  /** Shows the output of a command that has only inspected the state after `after` commands. */
+  showInspection({ after, command }, { revision, inspection }) {
+    this.revision = revision;
+    // The user may have moved the slider since.
+    this.show(after);
+    const notes = [{ kind: "soft", text: "This command was not added to the script." }];
+    this.inspections.push({ command, output: inspection, introduction: [], notes });
+    this.show(after);
   }
 
   change(change) {
     return this.enqueue(() => this.sendChange(change));
   }
 
-  /** Executes a command in the state that is shown, which discards any later commands. */
+  /** Executes a command in the state that is shown. A command that changes the cluster discards any later commands. */
   execute(command) {
     return this.enqueue(() => this.sendChange({ execute: { after: this.position, command } }));
   }
@@ -117,7 +129,7 @@ class LivePlayer extends Player {
 
   notice() {
     const { lesson, steps } = this.guide;
-    if (!this.isAtEnd) return "This is an earlier state. A new command discards the later commands.";
+    if (!this.isAtEnd) return "This is an earlier state. A command that changes the cluster discards the later commands.";
     if (this.guidedFrames < steps.length) {
       return this.frames.length > this.guidedFrames && "Next undoes your own commands before it continues.";
     }

@@ -11,6 +11,8 @@ class Player {
   frames = [];
   /** The number of commands whose effects are shown. */
   position = 0;
+  /** The transcript's entries for the commands that have inspected this position without being recorded. */
+  inspections = [];
 
   constructor() {
     $("previous").onclick = () => this.show(this.position - 1);
@@ -47,6 +49,7 @@ class Player {
   update({ guide, guided_frames, kept_frames, frames }) {
     this.guide = guide;
     this.guidedFrames = guided_frames;
+    this.inspections = [];
     this.frames.length = kept_frames;
     for (const frame of frames) {
       const index = this.frames.length;
@@ -81,12 +84,15 @@ class Player {
   show(position, { animate = false } = {}) {
     const earlierPosition = this.position;
     this.position = Math.min(Math.max(position, 1), this.frames.length);
-    if (this.position !== earlierPosition) $("prediction").value = "";
+    if (this.position !== earlierPosition) {
+      $("prediction").value = "";
+      this.inspections = [];
+    }
 
     const focusedId = document.activeElement.id;
     this.drawCluster(animate && !matchMedia("(prefers-reduced-motion)").matches);
     this.drawControls();
-    drawTranscript(this.frames.slice(0, this.position));
+    drawTranscript([...this.frames.slice(0, this.position), ...this.inspections]);
     if (focusedId) $(focusedId)?.focus({ preventScroll: true });
   }
 
