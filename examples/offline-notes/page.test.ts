@@ -83,35 +83,35 @@ test("a merge on both sides of the cursor or the selection does not change what 
   const { site, phone, laptop } = await openWindows(t);
   await createNote(phone, "milk");
   await untilShown(laptop, ["milk"]);
-  const surroundOnLaptop = async (text: string) => {
+  const surroundOnLaptop = async (before: string, text: string, after: string) => {
     await laptop.getByLabel("Work offline").check();
-    await laptop.getByRole("textbox").fill(`(${text}`);
-    await laptop.getByRole("textbox").fill(`(${text})`);
+    await laptop.getByRole("textbox").fill(before + text);
+    await laptop.getByRole("textbox").fill(before + text + after);
     await laptop.getByLabel("Work offline").uncheck();
-    await untilShown(phone, [`(${text})`]);
+    await untilShown(phone, [before + text + after]);
   };
 
   await select(phone, 2, 2);
-  await surroundOnLaptop("milk");
+  await surroundOnLaptop("(", "milk", ")");
   await phone.keyboard.type("-");
   assert.equal(await phone.getByRole("textbox").inputValue(), "(mi-lk)");
   await untilShown(laptop, ["(mi-lk)"]);
 
   await select(phone, 0, "(mi-lk)".length);
-  await surroundOnLaptop("(mi-lk)");
+  await surroundOnLaptop("<", "(mi-lk)", ">");
   await phone.keyboard.type("tea");
-  for (const page of [phone, laptop]) await untilShown(page, ["(tea)"]);
+  for (const page of [phone, laptop]) await untilShown(page, ["<tea>"]);
 
   // A second window of the phone stores an edit, and the first window gets a keystroke before it learns of that edit.
   await phone.getByLabel("Work offline").check();
   await phone.evaluate(() => (window.onstorage = null));
   const second = await phone.context().newPage();
   await second.goto(site.phone);
-  await second.getByRole("textbox").fill("(tea) jam");
-  await untilShown(laptop, ["(tea) jam"]);
+  await second.getByRole("textbox").fill("<tea> jam");
+  await untilShown(laptop, ["<tea> jam"]);
   await select(phone, 1, 1);
   await phone.keyboard.type("+");
-  await untilShown(laptop, ["(+tea) jam"]);
+  await untilShown(laptop, ["<+tea> jam"]);
 });
 
 test("with full storage, an edit stays in its window as not saved until a delete makes room", async (t) => {
