@@ -111,6 +111,7 @@ test("a merge on both sides of the cursor or the selection does not change what 
   await untilShown(laptop, ["<tea> jam"]);
   await select(phone, 1, 1);
   await phone.keyboard.type("+");
+  await phone.getByLabel("Work offline").uncheck();
   await untilShown(laptop, ["<+tea> jam"]);
 });
 

@@ -173,14 +173,13 @@ fn sum_by_label(metrics: &[Metric], name: &str, label: &str) -> BTreeMap<String,
 
 #[cfg(test)]
 mod tests {
-    use chinwag_client::Context;
     use chinwag_client::typed::TypedValue;
 
     use super::*;
 
     #[test]
     fn replicas_differ_by_the_members_of_a_set_although_none_has_a_sibling() {
-        let absent = || GetResult::new(Vec::new(), Context::default());
+        let absent = || GetResult::new(Vec::new(), "AA".parse().unwrap());
         let set = |member: &'static str| {
             let mut result = absent();
             result.collection = Some(TypedValue::Set([member.into()].into()));
