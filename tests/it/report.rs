@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
-use crate::process::{CommandOutput, chinwag};
+use crate::process::{CommandOutput, chinwag, satisfied, wait_until};
 
 /// The names under which Chromium is looked for on the `PATH`.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
@@ -90,12 +90,12 @@ const EXPORT_ALL: &str = "(async () => {
     return Promise.all(files);
 })()";
 
-/// A script that chooses the last option of the first chart's menu and resizes the chart. It returns the chosen
+/// A script that chooses another option in the first chart's menu and resizes the chart. It returns the chosen
 /// option, and the option after the chart was drawn again.
 const CHOOSE_AND_RESIZE: &str = "new Promise(resolve => {
     const chart = document.querySelector('.chart');
     const menu = chart.querySelector('select');
-    menu.selectedIndex = menu.length - 1;
+    menu.value = menu.querySelector('option:not(:checked)').value;
     menu.dispatchEvent(new Event('change'));
     new MutationObserver(() => {
         const redrawn = chart.querySelector('select');
@@ -103,6 +103,19 @@ const CHOOSE_AND_RESIZE: &str = "new Promise(resolve => {
     }).observe(chart, { childList: true, subtree: true });
     chart.style.width = '300px';
 })";
+
+#[cfg(feature = "long")]
+#[tokio::test]
+async fn a_chart_keeps_the_choice_in_its_menu_when_it_is_resized() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let (_, results) = run_experiment(directory.path(), &["--consistency", "mixed"]).await;
+    let browser = Browser::open(&format!("file://{}", results.join("report.html").display())).await;
+    let has_menu = "document.querySelector('.chart select') !== null";
+    wait_until("the chart is drawn", async || satisfied(browser.evaluate(has_menu).await == true, "no menu"))
+        .await;
+    let choices = browser.evaluate(CHOOSE_AND_RESIZE).await;
+    assert_eq!(choices[1], choices[0]);
+}
 
 /// Checks that all charts of a page are drawn, fit a phone's screen and can be exported.
 async fn assert_charts_work(page: &Path) {
@@ -137,8 +150,6 @@ async fn assert_charts_work(page: &Path) {
         .await;
     browser.wait_for_text("out of\t").await;
     assert_eq!(browser.evaluate("document.documentElement.scrollWidth").await, 400);
-    let choices = browser.evaluate(CHOOSE_AND_RESIZE).await;
-    assert_eq!(choices[1], choices[0]);
     assert_eq!(browser.post("/se/log", json!({ "type": "browser" })).await, json!([]));
 }
 

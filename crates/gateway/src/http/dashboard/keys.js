@@ -83,7 +83,7 @@ function editRefusal(kind, texts) {
 
 function expiryNote({ siblings, ttlMs }) {
   if (siblings.length === 0) return "";
-  const expiry = ttlMs ? `expires at ${new Date(Date.now() + Number(ttlMs)).toLocaleString("en-GB")}` : "does not expire";
+  const expiry = ttlMs ? `expires at ${new Date(Date.now() + Number(ttlMs)).toISOString()}` : "does not expire";
   if (siblings.length === 1) return `The key ${expiry}. A write on this page does not change that.`;
   return `The longest-lived sibling ${expiry}. The same will apply to the value that you keep or put.`;
 }
