@@ -7,6 +7,8 @@ docs/how-to/write-adapter.md is the guide.
 import asyncio
 import json
 import os
+import re
+import secrets
 import select
 import shlex
 import shutil
@@ -22,6 +24,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, dataclass, fields
+from functools import cached_property
 from importlib.util import find_spec
 from typing import Any, Generic, Literal, Protocol, TextIO, TypeVar
 from urllib.parse import SplitResult, urlsplit
@@ -67,7 +70,7 @@ class LocalNode:
 
     name: str
     directory: str
-    """The server's working directory."""
+    """The server's working directory, to which only the owner has access."""
     port: int
     """The port on which the server must accept connections from other nodes."""
     client_port: int
@@ -132,6 +135,9 @@ class Deployment(Levels):
 
     def address(self, node: str) -> str:
         """Returns the `HOST:PORT` of a node. The name of a discovered node is its address."""
+        # A discovered name comes from a server, and must not add a login, a path or an option to a URL.
+        if node not in self.nodes and not re.fullmatch(r"([\w.-]+|\[[\w:.%]+\])(:\d+)?", node):
+            raise NotApplied("the address is not of the form HOST:PORT")
         return self.nodes.get(node, node)
 
     def is_in_url(self, node: str) -> bool:
@@ -324,6 +330,14 @@ class ManagedAdapter(Adapter):
 
     lose_disk = False
     """Whether a node can restart with an empty directory."""
+
+    @cached_property
+    def password(self) -> str:
+        """32 random hexadecimal digits, which the local servers of this run must require for a login.
+
+        Every local user can read a command line, so pass the password in a file in `LocalNode.directory`.
+        """
+        return secrets.token_hex(16)
 
     @abstractmethod
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
@@ -523,7 +537,7 @@ class _Session:
                 }
             case "open":
                 message["nodes"] = {node["name"]: node["address"] for node in message["nodes"]}
-                message["url"] = urlsplit(message.get("url") or "")
+                message["url"] = urlsplit(message.get("url") or "", allow_fragments=False)
                 message["tls"] = Tls(**_fields_of(Tls, message["tls"])) if message.get("tls") else None
                 self.needs_close = True
                 leader = await adapter.open(Deployment(**_fields_of(Deployment, message)))

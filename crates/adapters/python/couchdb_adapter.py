@@ -3,6 +3,7 @@
 
 import asyncio
 import json
+import re
 import secrets
 import shlex
 import socket
@@ -55,6 +56,7 @@ CONFIGURATION = """\
 admin = {password}
 [chttpd]
 port = {node.client_port}
+require_valid_user = true
 [couchdb]
 database_dir = {directory}/data
 view_index_dir = {directory}/data
@@ -62,7 +64,7 @@ view_index_dir = {directory}/data
 state_dir = {directory}/data
 """
 ERLANG_ARGUMENTS = """\
--name {node.name}@127.0.0.1 -setcookie {password} -noinput -start_epmd false
+-name {node.name}@127.0.0.1 -noinput -start_epmd false
 -kernel inet_dist_use_interface {{127,0,0,1}} -kernel prevent_overlapping_partitions false
 -kernel inet_dist_listen_min {node.port} -kernel inet_dist_listen_max {node.port}
 +sbwt none +sbwtdcpu none +sbwtdio none
@@ -92,7 +94,6 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
     supports_tls = True
 
     def __init__(self) -> None:
-        self.password = secrets.token_hex(16)
         self.tasks: list[asyncio.Task[None]] = []
         self.names: dict[str, str] = {}
         """The Erlang name of the node at each address."""
@@ -108,7 +109,14 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
         servers = []
         for node in nodes:
             directory = Path(node.directory).resolve()
-            for file, text in ("local.ini", CONFIGURATION), ("vm.args", ERLANG_ARGUMENTS):
+            if re.search(r"[;\r\n]", str(directory)):
+                raise NotApplied(
+                    f"CouchDB cannot use the path {str(directory)!r}", "set TMPDIR to another path"
+                )
+            # The contents of vm.args become a command line, so the cookie is in the home directory.
+            files = {"local.ini": CONFIGURATION, "vm.args": ERLANG_ARGUMENTS, ".erlang.cookie": "{password}"}
+            for file, text in files.items():
+                (directory / file).touch(0o600)
                 (directory / file).write_text(
                     text.format(node=node, directory=directory, password=self.password)
                 )
@@ -118,9 +126,10 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
                 f"ERL_EPMD_PORT={listener.getsockname()[1]}",
                 f"ERL_CRASH_DUMP={directory}/erl_crash.dump",
                 f"COUCHDB_ARGS_FILE={directory}/vm.args",
-                f"COUCHDB_INI_FILES={program.parents[1]}/etc/default.ini {directory}/local.ini",
+                f"HOME={directory}",
             ]
-            servers.append(Server(["env", *environment, program], node.client_port))
+            settings = "-couch_ini", program.parents[1] / "etc/default.ini", directory / "local.ini"
+            servers.append(Server(["env", *environment, program, *settings], node.client_port))
         return servers
 
     async def open(self, deployment: Deployment) -> None:
@@ -178,9 +187,8 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
             put = f"curl -u {user} -X PUT"
             if self.deployment.tls:
                 put += f" --cacert {shlex.quote(self.deployment.tls.ca)}"
-            self.remedy = setup_hint(
-                "in a shell", f"{put} '{url}?q=1'", f"{put} -d {REVISIONS} '{url}/_revs_limit'"
-            )
+            create, limit = shlex.quote(f"{url}?q=1"), shlex.quote(f"{url}/_revs_limit")
+            self.remedy = setup_hint("in a shell", f"{put} {create}", f"{put} -d {REVISIONS} {limit}")
             raise NotApplied(f"the cluster has no database {SHARED_TABLE} with a single shard")
         shard_map = body(response)
         [(keys, owners)] = shard_map["by_range"].items()
@@ -308,7 +316,7 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
             call, copy = partial(self.call, node), self.copy(node)
             # Each replaced sibling leaves a deleted revision, which only a purge removes.
             for id in self.written:
-                leaves = await call("GET", f"{copy}/{id}?open_revs=all")
+                leaves = await call("GET", f"{copy}/{quote(id, safe='')}?open_revs=all")
                 if deleted := [leaf["ok"]["_rev"] for leaf in leaves if "_deleted" in leaf["ok"]]:
                     await call("POST", f"{copy}/_purge", json={id: deleted})
             await call("POST", f"{copy}/_compact", json={})
@@ -338,7 +346,7 @@ class CouchDB(ManagedAdapter, DiscoveringAdapter):
 
     def copy(self, node: str) -> str:
         """Returns the path of a node's own copy of the database."""
-        return f"/_node/{self.names[node]}/{self.shard}"
+        return f"/_node/{quote(self.names[node], safe='@')}/{self.shard}"
 
     async def call(self, node: str, method: str, path: str, **options: Any) -> Any:
         return body(await self.send(node, method, path, **options))

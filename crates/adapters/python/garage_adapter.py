@@ -111,12 +111,14 @@ class Garage(ManagedAdapter):
             f"layout assign --zone local --capacity 1G {ids}",
             "layout apply --version 1",
             f"bucket create {self.bucket}",
-            f"key import --yes {key} {secret}",
-            f"bucket allow --read --write --key {key} {self.bucket}",
         ):
             await self.administer(nodes[0], command)
+        # Every local user could read the secret in the arguments of `key import`.
+        credentials = json.dumps({"accessKeyId": key, "secretAccessKey": secret})
+        await self.administer(nodes[0], "json-api ImportKey -", credentials)
+        await self.administer(nodes[0], f"bucket allow --read --write --key {key} {self.bucket}")
 
-    async def administer(self, node: LocalNode, command: str) -> str:
+    async def administer(self, node: LocalNode, command: str, stdin: str = "") -> str:
         """Runs a `garage` command for a local node until it succeeds, and returns its output."""
 
         async def attempt() -> str:
@@ -124,7 +126,7 @@ class Garage(ManagedAdapter):
             process = await asyncio.create_subprocess_exec(
                 *self.command, *command.split(), cwd=node.directory, stdin=pipe, stdout=pipe, stderr=pipe
             )
-            output, errors = await process.communicate()
+            output, errors = await process.communicate(stdin.encode())
             if process.returncode:
                 raise RuntimeError(errors.decode().strip())
             return output.decode().strip()
@@ -151,7 +153,7 @@ class Garage(ManagedAdapter):
                 await self.send(node, "POST", "?delete=", json.dumps([{"partitionKey": self.partition}]))
 
     def item_path(self, request: Request) -> str:
-        return f"/{self.partition}?sort_key={quote(request.key)}"
+        return f"/{self.partition}?sort_key={quote(request.key, safe='')}"
 
     async def send(
         self, node: str, method: str, path: str, body: str = "", context: str | None = None

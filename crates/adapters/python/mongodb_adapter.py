@@ -86,6 +86,12 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
         command = [find_program("mongod", install="the MongoDB server"), "--replSet=chinwag", "--dbpath=."]
         command += ["--bind_ip=127.0.0.1", "--nounixsocket", f"--wiredTigerCacheSizeGB={CACHE_GB}"]
+        # With the localhost exception, any local user could create the first administrator.
+        command += ["--keyFile=keyfile", "--setParameter=enableLocalhostAuthBypass=0"]
+        for node in nodes:
+            key_file = Path(node.directory, "keyfile")
+            key_file.touch(0o600)
+            key_file.write_text(self.password)
         # The first node has priority, so that a scenario can aim its faults at the primary or a secondary.
         self.members = [
             {"_id": index, "host": f"127.0.0.1:{node.advertised_port}", "priority": 1 if index else 2}
@@ -127,6 +133,8 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
 
     def connect(self, node: str, timeout_s: float) -> None:
         with tls_options(self.deployment.tls) as options:
+            if self.deployment.managed:  # The members' own user is the only one that exists from the start.
+                options |= {"username": "__system", "password": self.password, "authSource": "local"}
             self.clients[node] = AsyncMongoClient(
                 self.deployment.node_url(node, "mongodb"),
                 directConnection=True,
@@ -179,7 +187,7 @@ class MongoDB(ManagedAdapter, DiscoveringAdapter):
             source = url["options"].get("authSource") or url["database"] or "admin"
             commands.append(("admin", {"createRole": role, "privileges": privileges, "roles": []}))
             commands.append((source, {"grantRolesToUser": user, "roles": [{"role": role, "db": "admin"}]}))
-        calls = (f'db.getSiblingDB("{name}").runCommand({json.dumps(command)})' for name, command in commands)
+        calls = (f"db.getSiblingDB({json.dumps(name)}).runCommand({json.dumps(it)})" for name, it in commands)
         return setup_hint("in mongosh", *calls)
 
     async def discover(self, known: list[str], timeout_s: float) -> list[Member]:

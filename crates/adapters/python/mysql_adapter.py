@@ -46,6 +46,8 @@ with requires("asyncmy>=0.3", "cryptography"):
 Row = dict[str, Any]
 SETUP_TIMEOUT_S = 3
 IDENTITY = "CONCAT('server_id ', @@server_id, ' on ', @@hostname, ':', @@port) AS identity"
+# MariaDB 12 returns OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN, and other servers return 0 or 1.
+READ_ONLY = "CONCAT(@@read_only) NOT IN ('0', 'OFF') AS read_only"
 HAS_TABLE = """EXISTS (SELECT * FROM information_schema.tables
     WHERE table_schema = DATABASE() AND table_name = '{table}') AS has_table"""
 # A statement keeps waiting for a lock after its client has left, so such statements could use up the server's
@@ -60,6 +62,11 @@ CREATE = (
     "CREATE TABLE IF NOT EXISTS {table} "
     "(run VARBINARY(64), name VARBINARY(255), value LONGTEXT, PRIMARY KEY (run, name)) ENGINE = InnoDB"
 )
+# A local server runs these statements at each start, before it serves a client.
+SETUP = """SET sql_log_bin = 0;
+ALTER USER root@localhost IDENTIFIED BY '{password}';
+CREATE DATABASE IF NOT EXISTS chinwag;
+"""
 
 
 @dataclass(frozen=True)
@@ -82,8 +89,8 @@ MYSQL = Dialect(
     id_names=("server_uuid", "source_uuid", "replica_uuid"),
     privileges="REPLICATION CLIENT, REPLICATION SLAVE",
     replicate="""CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = %s,
-        SOURCE_USER = 'root', SOURCE_AUTO_POSITION = 1, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 86400;
-        START REPLICA""",
+        SOURCE_USER = 'root', SOURCE_PASSWORD = %s, GET_SOURCE_PUBLIC_KEY = 1, SOURCE_AUTO_POSITION = 1,
+        SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 86400; START REPLICA""",
     initialize='"$0" "$@" --initialize-insecure',
     options="--gtid-mode=ON --enforce-gtid-consistency --mysqlx=OFF --performance-schema=OFF",
 )
@@ -93,8 +100,8 @@ MARIADB = Dialect(
     id_names=("server_id", "source_server_id", "server_id"),
     privileges="REPLICA MONITOR, REPLICATION MASTER ADMIN",
     replicate="""CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = %s, MASTER_USER = 'root',
-        MASTER_USE_GTID = slave_pos, MASTER_CONNECT_RETRY = 1; START REPLICA""",
-    initialize='mariadb-install-db "$@" --auth-root-authentication-method=normal --skip-test-db',
+        MASTER_PASSWORD = %s, MASTER_USE_GTID = slave_pos, MASTER_CONNECT_RETRY = 1; START REPLICA""",
+    initialize='mariadb-install-db "$@" --auth-root-authentication-method=socket --skip-test-db',
     options="--binlog-format=ROW",
 )
 
@@ -141,7 +148,7 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
         for number, node in enumerate(nodes, 1):
             directory = Path(node.directory).resolve()
             setup = directory / "setup.sql"
-            setup.write_text("SET sql_log_bin = 0;\nCREATE DATABASE IF NOT EXISTS chinwag;\n")
+            setup.write_text(SETUP.format(password=self.password))
             script = f"""if [ ! -d data ]; then {dialect.initialize}; fi
                 exec "$0" "$@" {dialect.options} --init-file={shlex.quote(str(setup))} --server-id={number} \
                     --bind-address=127.0.0.1 --port={node.port} --socket=socket --max-connections=500 \
@@ -157,6 +164,8 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
         if not self.database:
             raise NotApplied("the URL names no database", "use mysql://USER:PASSWORD@HOST:PORT/DATABASE")
         self.parameters = dict(parse_qsl(deployment.url.query))
+        if deployment.managed:
+            self.parameters["password"] = self.password
         self.endpoints = Endpoints(deployment.nodes, self.connect, self.identify, Connection.close)
         tls_values = {
             value.lower() for name, value in self.parameters.items() if re.search("(?i)ssl|tls", name)
@@ -170,7 +179,7 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
                 await retry(f"connect to {node}", partial(self.query, node, "SELECT 1"))
             for node, port in self.source_ports.items():
                 async with self.connection(node) as connection:
-                    await self.execute(connection, dialect_of(connection).replicate, port)
+                    await self.execute(connection, dialect_of(connection).replicate, port, self.password)
         self.source = await self.find_first_source()
         [[row]] = await self.query(self.source, "SELECT @@version AS version, @@binlog_format AS format")
         self.version, self.settings = row["version"], {"binlog_format": row["format"]}
@@ -190,7 +199,7 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
         with closing(await self.connect(node, use_database=False)) as connection:
             [[row]] = await self.execute(connection, "SELECT CURRENT_USER() AS user")
         name, _, host = row["user"].rpartition("@")
-        user, table = f"`{name}`@`{host}`", f"`{self.database}`.{SHARED_TABLE}"
+        user, table = f"{quote_name(name)}@{quote_name(host)}", f"{quote_name(self.database)}.{SHARED_TABLE}"
         return setup_hint(
             "on the source",
             CREATE.format(table=table) + ";",
@@ -318,7 +327,7 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
         async with self.connection(node) as connection:
             dialect = dialect_of(connection)
             own_id, source_id, replica_id = dialect.id_names
-            columns = f"{IDENTITY}, @@{own_id} AS id, @@read_only AS read_only, {HAS_TABLE}"
+            columns = f"{IDENTITY}, @@{own_id} AS id, {READ_ONLY}, {HAS_TABLE}"
             statements = f"SELECT {columns}; {dialect.show_channels}"
             [row], channels, *lists = await self.execute(
                 connection,
@@ -357,7 +366,7 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
         """
         async with self.connection(node) as connection:
             if not self.deployment.managed:
-                check = f"SELECT {IDENTITY}, @@read_only AS read_only; {dialect_of(connection).show_channels}"
+                check = f"SELECT {IDENTITY}, {READ_ONLY}; {dialect_of(connection).show_channels}"
                 [row], channels = await self.execute(connection, check)
                 if channels or row["read_only"] or row["identity"] != self.source_identity:
                     raise NotApplied(f"{node} is not the writable source")
@@ -417,6 +426,10 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
 
 def dialect_of(connection: Connection) -> Dialect:
     return MARIADB if "MariaDB" in connection.get_server_info() else MYSQL
+
+
+def quote_name(name: str) -> str:
+    return "`" + name.replace("`", "``") + "`"
 
 
 def describe_replica(node: str, server: Status) -> Member:

@@ -2,7 +2,12 @@
 """A NATS key-value bucket. No read is pinned, because any replica may answer a direct get."""
 
 import asyncio
+import hashlib
+import json
+import re
 from functools import partial
+from pathlib import Path
+from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from chinwag_adapter import (
@@ -28,6 +33,7 @@ with requires("nats-py"):
     from nats.js.kv import KV_DEL, KV_OP
 
 NO_MESSAGE_FOUND = 10037
+USER = "chinwag"
 
 
 class Nats(ManagedAdapter):
@@ -41,22 +47,36 @@ class Nats(ManagedAdapter):
 
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
         program = find_program("nats-server", "/usr/sbin/nats-server", install="the NATS server")
-        servers = []
+        login = {"user": USER, "password": self.password}
         for node in nodes:
-            command = [program, "-a", "127.0.0.1", "-p", node.client_port, "-n", node.name, "-js", "-sd", "."]
-            # Servers tell each other about their peers, so a server must advertise the address with faults.
-            if routes := [f"nats://127.0.0.1:{peer.advertised_port}" for peer in nodes if peer is not node]:
-                command += ["--cluster_name", "chinwag", "--cluster", f"nats://127.0.0.1:{node.port}"]
-                command += ["--cluster_advertise", f"127.0.0.1:{node.advertised_port}", "--no_advertise"]
-                command += ["--routes", ",".join(routes)]
-            servers.append(Server(command, node.client_port))
-        return servers
+            settings: dict[str, Any] = {
+                "server_name": node.name,
+                "listen": f"127.0.0.1:{node.client_port}",
+                "authorization": login,
+                "jetstream": {"store_dir": "."},
+            }
+            if peers := [peer for peer in nodes if peer is not node]:
+                settings["cluster"] = {
+                    "name": "chinwag",
+                    "listen": f"127.0.0.1:{node.port}",
+                    "authorization": login,
+                    # Servers tell each other about their peers, so each advertises the address with faults.
+                    "advertise": f"127.0.0.1:{node.advertised_port}",
+                    "no_advertise": True,
+                    "routes": [self.local_url(f"127.0.0.1:{peer.advertised_port}") for peer in peers],
+                }
+            Path(node.directory, "nats.conf").write_text(json.dumps(settings, indent=2))
+        return [Server([program, "-c", "nats.conf"], node.client_port) for node in nodes]
+
+    def local_url(self, address: str) -> str:
+        return f"nats://{USER}:{self.password}@{address}"
 
     async def open(self, deployment: Deployment) -> str | None:
         self.bucket = deployment.namespace
         self.stream = f"KV_{self.bucket}"
-        for node in deployment.nodes:
-            self.clients[node] = await connect(node, deployment.node_url(node, "nats"))
+        for node, address in deployment.nodes.items():
+            url = self.local_url(address) if deployment.managed else deployment.node_url(node, "nats")
+            self.clients[node] = await connect(node, url)
         first, client = next(iter(self.clients.items()))
         version = client.connected_server_version
         self.version = f"{version.major}.{version.minor}.{version.patch}"
@@ -127,7 +147,10 @@ class Nats(ManagedAdapter):
         await asyncio.gather(*(client.close() for client in self.clients.values()), return_exceptions=True)
 
     def subject(self, request: Request) -> str:
-        return f"$KV.{self.bucket}.{request.key}"
+        """Replaces a trace's key with its hash if the key could be a wildcard, or could end the subject."""
+        is_plain = re.fullmatch(r"[A-Za-z0-9_=-]{1,255}", request.key)
+        key = request.key if is_plain else f"sha256.{hashlib.sha256(request.key.encode()).hexdigest()}"
+        return f"$KV.{self.bucket}.{key}"
 
 
 async def connect(node: str, url: str) -> Client:
@@ -151,6 +174,7 @@ async def connect(node: str, url: str) -> Client:
                 # The client does not decode percent escapes in a URL.
                 user=parts.username and unquote(parts.username),
                 password=parts.password and unquote(parts.password),
+                token=unquote(parts.username) if parts.username and parts.password is None else None,
                 error_cb=record_error,
                 max_reconnect_attempts=-1,
                 reconnect_to_server_handler=select_server,

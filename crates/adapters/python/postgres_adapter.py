@@ -2,10 +2,13 @@
 """PostgreSQL with streaming standbys. A write level is a value of `synchronous_commit`."""
 
 import asyncio
+import hashlib
+import hmac
 import os
 import select
 import shlex
 import time
+from base64 import b64encode
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -62,9 +65,9 @@ HAS_OLD_SNAPSHOT = """SELECT current_setting('hot_standby_feedback') = 'off' AND
         AND (xact_start IS NULL OR xact_start < now() - interval '1 s'))"""
 FIND_PUBLICATION = f"""SELECT pubname FROM pg_publication WHERE puballtables
     UNION SELECT pubname FROM pg_publication_tables WHERE tablename = '{SHARED_TABLE}'"""
-SELECT = "SELECT value FROM {table} WHERE run = {run} AND key = %s"
+SELECT = "SELECT value FROM {table} WHERE run = {run} AND key = {}"
 SELECT_NEWEST = "SELECT value FROM {table} WHERE run = {run} ORDER BY key DESC LIMIT 1"
-INSERT = "INSERT INTO {table} VALUES ({run}, %s, %s)"
+INSERT = "INSERT INTO {table} VALUES ({run}, {}, {})"
 UPSERT = f"{INSERT} ON CONFLICT (run, key) DO UPDATE SET value = excluded.value"
 DELETE = "DELETE FROM {table} WHERE run = {run}"
 # The start time tells the servers of a cluster apart, whatever address or pooler leads to them.
@@ -81,7 +84,7 @@ STATUS = f"""SELECT json_build_object(
     'received_timeline', (SELECT upper(lpad(to_hex(received_tli), 8, '0')) FROM pg_stat_wal_receiver),
     'slot', (SELECT slot_name FROM pg_stat_wal_receiver),
     'upstream', (SELECT json_build_array(sender_host, sender_port) FROM pg_stat_wal_receiver
-        WHERE sender_host NOT LIKE '/%%'),
+        WHERE sender_host NOT LIKE '/%'),
     'links', ARRAY(
         SELECT json_build_object(
             'name', application_name, 'host', coalesce(client_hostname, host(client_addr)), 'slot', slot_name,
@@ -232,18 +235,23 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
             }
             if node is primary:
                 settings["synchronous_standby_names"] = f"ANY {len(standbys)} ({names})" if standbys else ""
-                initialize = "initdb -D data -U postgres -A trust -E UTF8 --no-locale --no-sync"
+                initialize = "initdb -D data -U postgres -A scram-sha-256 --pwfile=verifier"
+                initialize += " -E UTF8 --no-locale --no-sync"
             else:
                 settings["primary_conninfo"] = f"host=127.0.0.1 port={node.peers[primary.name]} user=postgres"
                 source = f"-h 127.0.0.1 -p {primary.port} -U postgres"
                 initialize = f"""until pg_isready -q {source}; do sleep 0.2; done
                     pg_basebackup {source} -D data -R -c fast --no-sync"""
+            Path(node.directory, "password").write_text(self.password)
+            Path(node.directory, "verifier").write_text(scram_verifier(self.password))
             script = f"""PATH={shlex.quote(str(programs))}:$PATH
+                export PGPASSWORD="$(cat password)"
                 if [ ! -d data ]; then {initialize}; fi
                 exec postgres -D data {shlex.join(f"--{name}={value}" for name, value in settings.items())}"""
             command = ["sh", "-ec", script]
             if os.geteuid() == 0:  # PostgreSQL cannot run as root.
-                os.chown(node.directory, NOBODY, NOBODY)
+                for path in node.directory, *Path(node.directory).iterdir():
+                    os.chown(path, NOBODY, NOBODY)
                 setpriv = find_program("setpriv", install="util-linux")
                 command = [setpriv, f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", *command]
             servers.append(Server(command, node.port))
@@ -286,7 +294,7 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
             await self.query(self.primary, f"EXPLAIN {UPSERT}; EXPLAIN {DELETE}", "", "")
         except (errors.UndefinedTable, errors.InsufficientPrivilege) as error:
             names = """SELECT ARRAY[current_database()::text, quote_ident(current_user),
-                quote_ident(coalesce(%s, current_schema(), 'public'))]"""
+                quote_ident(coalesce({}, current_schema(), 'public'))]"""
             database, user, schema = await self.query(self.primary, names, self.schema or None)
             hint = setup_hint(
                 f"in the database {database}",
@@ -308,7 +316,7 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
     async def get_newest(self, node: str, server: Status) -> str | None:
         # A query of a missing table would write an error to the server's log.
         if server.identity not in self.with_table:
-            if not await self.query(node, "SELECT to_regclass(%s)", self.table.as_string()):
+            if not await self.query(node, "SELECT to_regclass({})", self.table.as_string()):
                 return None
             self.with_table.add(server.identity)
         identity, value = await self.query(node, f"SELECT ARRAY[{IDENTITY}, ({SELECT_NEWEST})]")
@@ -453,17 +461,18 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
     async def query(
         self, node: str, statement: str, *parameters: str | None, commit: str | None = None
     ) -> Any:
-        """Runs one transaction, and returns the first value of its first result.
+        """Runs one transaction, and returns the first value of its first result. Each `{}` is a parameter.
 
         A write passes its `synchronous_commit` level as `commit`. The level ends with the transaction,
         because a pooler may give the server connection to another application afterwards.
         """
         if commit:
             # The statements of one simple query form one transaction, and take one round trip.
-            statement = f"SET LOCAL synchronous_commit = %s; {statement}"
+            statement = f"SET LOCAL synchronous_commit = {{}}; {statement}"
             parameters = (commit, *parameters)
-        query = sql.SQL(statement).format(table=self.table, run=self.deployment.namespace)
-        task = asyncio.create_task(self.execute(node, query, parameters))
+        # With separate parameters, psycopg would take a `%` in the schema's name for a placeholder.
+        query = sql.SQL(statement).format(*parameters, table=self.table, run=self.deployment.namespace)
+        task = asyncio.create_task(self.execute(node, query))
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
@@ -473,7 +482,7 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
             asyncio.get_running_loop().call_later(CANCEL_TIMEOUT_S, task.cancel)
             raise
 
-    async def execute(self, node: str, query: sql.Composed, parameters: tuple[str | None, ...]) -> Any:
+    async def execute(self, node: str, query: sql.Composed) -> Any:
         warnings: list[str] = []
 
         def record_warning(notice: errors.Diagnostic) -> None:
@@ -483,7 +492,7 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
         async with self.endpoints.connection(node) if is_pinned(node) else self.pooled(node) as connection:
             connection.add_notice_handler(record_warning)
             try:
-                cursor = await connection.execute(query, parameters)
+                cursor = await connection.execute(query)
                 while not cursor.description and cursor.nextset():
                     pass
                 row = await cursor.fetchone() if cursor.description else None
@@ -521,7 +530,7 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
     async def connect(self, node: str) -> AsyncConnection:
         options = dict(self.options)
         if self.deployment.managed:
-            options["user"] = "postgres"
+            options |= {"user": "postgres", "password": self.password}
         # A pooler may know the database under another name than the servers do.
         if self.reference and not self.deployment.is_in_url(node):
             options["dbname"] = self.reference.database
@@ -540,6 +549,18 @@ async def identify(connection: AsyncConnection) -> str:
     return str(await (await connection.execute(f"SELECT {IDENTITY}")).fetchone())
 
 
+def scram_verifier(password: str) -> str:
+    """Returns the stored form of a random password (RFC 5803), with one iteration instead of 4,096.
+
+    Further iterations protect only guessable passwords, and would delay each request that opens a connection.
+    """
+    salt = os.urandom(16)
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, 1)
+    client_key, server_key = (hmac.digest(salted, name, "sha256") for name in (b"Client Key", b"Server Key"))
+    parts = salt, hashlib.sha256(client_key).digest(), server_key
+    return "SCRAM-SHA-256$1:{}${}:{}".format(*(b64encode(part).decode() for part in parts))
+
+
 def libpq_options(parameters: dict[str, str], tls: Tls | None) -> dict[str, Any]:
     """Selects the URL's parameters that libpq knows. The others belong to the application's driver."""
     keywords = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
@@ -552,8 +573,8 @@ def libpq_options(parameters: dict[str, str], tls: Tls | None) -> dict[str, Any]
         options |= {"sslmode": mode, "sslrootcert": tls.ca, "sslcert": tls.cert, "sslkey": tls.key}
     elif unknown := [name for name in parameters.keys() - keywords - {"ssl"} if name.startswith("ssl")]:
         raise NotApplied(f"the adapter does not support the TLS option {unknown[0]}", "use --tls-ca instead")
-    # An application's URL may ask for the primary.
-    return options | {"target_session_attrs": "any", "connect_timeout": 5}
+    # An application's URL may ask for the primary. In the encoding SQL_ASCII, psycopg would return bytes.
+    return options | {"target_session_attrs": "any", "client_encoding": "UTF8", "connect_timeout": 5}
 
 
 if __name__ == "__main__":

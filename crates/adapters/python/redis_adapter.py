@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """Redis or Valkey, with the levels and settings of the built-in driver, so that the two can be compared."""
 
+from tempfile import NamedTemporaryFile
+
 from chinwag_adapter import (
     Deployment,
     Levels,
@@ -34,9 +36,12 @@ class RedisAdapter(ManagedAdapter):
 
     def configure(self, nodes: list[LocalNode], levels: Levels) -> list[Server]:
         program = find_program("redis-server", "valkey-server", install="Redis or Valkey")
+        # A file in a node's directory would be lost with the node's disk.
+        self.login = NamedTemporaryFile("w")
+        print(f"requirepass {self.password}\nmasterauth {self.password}", file=self.login, flush=True)
         servers = []
         for node in nodes:
-            command = [program, "--bind", "127.0.0.1", "--port", node.port, "--save", ""]
+            command = [program, self.login.name, "--bind", "127.0.0.1", "--port", node.port, "--save", ""]
             command += ["--appendonly", "yes", "--appendfsync", "no", "--repl-diskless-sync-delay", 0]
             if node is not nodes[0]:
                 command += ["--replicaof", "127.0.0.1", node.peers[nodes[0].name]]
@@ -46,8 +51,11 @@ class RedisAdapter(ManagedAdapter):
     async def open(self, deployment: Deployment) -> str:
         self.prefix = f"{deployment.namespace}:"
         self.primary = next(iter(deployment.nodes))
+        password = self.password if deployment.managed else None
         self.clients = {
-            node: Redis.from_url(deployment.node_url(node, "redis"), retry=Retry(NoBackoff(), 0))
+            node: Redis.from_url(
+                deployment.node_url(node, "redis"), password=password, retry=Retry(NoBackoff(), 0)
+            )
             for node in deployment.nodes
         }
         for client in self.clients.values():

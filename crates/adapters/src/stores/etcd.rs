@@ -5,7 +5,9 @@
 //! `gateway` sends the requests, and `replicas` serves the measurement of lag.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,21 +28,24 @@ use tokio::time::{Instant, sleep};
 
 use super::adapter::{Adapter, OpenedStore, node_error};
 use super::plan::{StoreContext, StorePlan};
-use super::servers::{POLL_INTERVAL, START_TIMEOUT, ServerProcesses};
+use super::servers::{POLL_INTERVAL, START_TIMEOUT, ServerProcesses, cluster_setup_error, write_secret};
 use super::support::{CONTROL_TIMEOUT, delete_keys, find_program};
+use super::tls::{ClientCertificate, StoreTls};
 use super::url::StoreUrl;
 use crate::error::ExternalStoreError;
 
 mod gateway;
 mod replicas;
 
-use gateway::EtcdGateway;
+use gateway::{EtcdGateway, MemberIdentity};
 pub(super) use replicas::EtcdReplicas;
 
 const PROGRAM: &str = "etcd";
 /// The port of the peer addresses that the nodes advertise. Nothing is sent to these addresses directly: each
 /// node connects through its own proxy, which therefore knows both ends of every connection.
 const PEER_PORT: u16 = 2380;
+/// The file with the certificate and the key that local nodes and their client share.
+const CERTIFICATE_FILE: &str = "login.pem";
 
 /// The clients of all nodes.
 #[derive(Debug)]
@@ -91,7 +96,7 @@ pub(super) async fn attach(
     url: &StoreUrl,
     StorePlan { names, context, .. }: &StorePlan,
 ) -> Result<OpenedStore, ExternalStoreError> {
-    let gateway = Arc::new(EtcdGateway::new(Some(url))?);
+    let gateway = Arc::new(EtcdGateway::for_url(url)?);
     let node = |address: &String| (address.clone(), EtcdClient::new(address, &gateway, context));
     let nodes = names.iter().map(node).collect();
     // A member that is behind delays logins and linearizable reads, but can still be measured.
@@ -102,6 +107,9 @@ pub(super) async fn attach(
 
 /// Starts a cluster with the given node names, and waits until it accepts requests. The first node is the
 /// leader, so that a scenario can aim its faults at the leader or at a follower.
+///
+/// Both ports of each node require the run's certificate. etcd's passwords would not protect the peer port, and a
+/// login with a password needs a quorum, so that an isolated node could not serve serializable reads.
 pub(super) async fn start(
     StorePlan { names, table, context, .. }: &StorePlan,
 ) -> Result<OpenedStore, ExternalStoreError> {
@@ -120,19 +128,29 @@ pub(super) async fn start(
         ));
     }
     let peers: Vec<_> = endpoints.iter().map(|(name, at, peers, _)| (name.clone(), *at, *peers)).collect();
-    let cluster: Vec<String> = peers.iter().map(|(name, at, _)| format!("{name}=http://{at}")).collect();
-    let gateway = Arc::new(EtcdGateway::new(None)?);
+    let cluster: Vec<String> = peers.iter().map(|(name, at, _)| format!("{name}=https://{at}")).collect();
+    let hosts = peers.iter().map(|(_, at, _)| at.ip()).chain([Ipv4Addr::LOCALHOST.into()]);
+    let hosts = hosts.map(|host| host.to_string()).collect();
+    let tls = create_certificate(&context.directory, hosts).map_err(cluster_setup_error)?;
+    let gateway = Arc::new(EtcdGateway::with_certificate(&tls)?);
     let cluster = cluster.join(",");
     for (name, advertised, peer, own) in endpoints {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
         let proxy = TcpRelay::proxy(table, &name, peers.clone()).map_err(setup_error)?;
+        // The user's NO_PROXY may cover the advertised addresses.
         let command = format!(
-            "env HTTP_PROXY=socks5://{} {PROGRAM} --name {name} --data-dir . --initial-cluster {cluster} \
-             --initial-advertise-peer-urls http://{advertised} --listen-peer-urls http://{peer} \
-             --advertise-client-urls http://{own} --listen-client-urls http://{own} --log-level error",
+            "env NO_PROXY= no_proxy= HTTPS_PROXY=socks5://{} {PROGRAM} --name={name} --data-dir=. \
+             --initial-cluster={cluster} --log-level=error \
+             --initial-advertise-peer-urls=https://{advertised} --listen-peer-urls=https://{peer} \
+             --advertise-client-urls=https://{own} --listen-client-urls=https://{own}",
             servers.add_relay(proxy)
         );
-        let command = command.split(' ').map(str::to_owned).collect();
+        let mut command: Vec<_> = command.split(' ').map(str::to_owned).collect();
+        for prefix in ["--", "--peer-"] {
+            command.push(format!("{prefix}client-cert-auth"));
+            let files = ["cert-file", "key-file", "trusted-ca-file"];
+            command.extend(files.map(|flag| format!("{prefix}{flag}=../{CERTIFICATE_FILE}")));
+        }
         nodes.insert(name.clone(), EtcdClient::new(&own.to_string(), &gateway, context));
         servers.start(&name, command, own.to_string(), &context.directory)?;
     }
@@ -143,6 +161,18 @@ pub(super) async fn start(
     Ok(OpenedStore::new(EtcdAdapter { nodes }, servers))
 }
 
+/// Writes a new self-signed certificate for `hosts`, and its key, to [`CERTIFICATE_FILE`] in `directory`.
+fn create_certificate(directory: &Path, hosts: Vec<String>) -> io::Result<StoreTls> {
+    let pem = |label: &str, der: &[u8]| {
+        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64_STANDARD.encode(der))
+    };
+    let created = rcgen::generate_simple_self_signed(hosts).map_err(io::Error::other)?;
+    let text =
+        [pem("CERTIFICATE", created.cert.der()), pem("PRIVATE KEY", &created.signing_key.serialize_der())];
+    let path = write_secret(directory, CERTIFICATE_FILE, &text.concat())?;
+    Ok(StoreTls { ca: path.clone(), client: Some(ClientCertificate { cert: path.clone(), key: path }) })
+}
+
 /// Makes the node `name` the leader.
 async fn transfer_leadership(
     nodes: &BTreeMap<String, EtcdClient>,
@@ -150,8 +180,8 @@ async fn transfer_leadership(
 ) -> Result<(), ExternalStoreError> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let status = nodes[name].control("maintenance/status", json!({})).await.unwrap_or_default();
-        if is_leader(&status) {
+        let member = nodes[name].identify().await;
+        if member.as_ref().is_some_and(|member| member.is_leader) {
             return Ok(());
         }
         if Instant::now() > deadline {
@@ -161,16 +191,11 @@ async fn transfer_leadership(
             ));
         }
         // Only the current leader accepts the request.
-        let request = json!({ "targetID": status["header"]["member_id"] });
+        let request = json!({ "targetID": member.map(|member| member.id) });
         join_all(nodes.values().map(|node| node.control("maintenance/transfer-leadership", request.clone())))
             .await;
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Returns true if the response to `maintenance/status` came from the leader.
-fn is_leader(status: &Json) -> bool {
-    status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
 }
 
 /// Waits until every node serves a linearizable read, which shows that it has a leader.
@@ -206,6 +231,10 @@ impl EtcdClient {
         self.gateway.control(&self.address, path, &request, CONTROL_TIMEOUT).await
     }
 
+    async fn identify(&self) -> Option<MemberIdentity> {
+        self.gateway.identify(&self.address, CONTROL_TIMEOUT).await.ok()
+    }
+
     fn key(&self, key: &str) -> String {
         BASE64_STANDARD.encode(format!("{}{key}", self.key_prefix))
     }
@@ -230,8 +259,7 @@ impl Adapter for EtcdAdapter {
     fn leader(&self) -> LocalBoxFuture<'_, Option<String>> {
         Box::pin(async move {
             for (name, node) in &self.nodes {
-                let status = node.control("maintenance/status", json!({})).await.unwrap_or_default();
-                if is_leader(&status) {
+                if node.identify().await.is_some_and(|member| member.is_leader) {
                     return Some(name.clone());
                 }
             }

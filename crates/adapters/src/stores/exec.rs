@@ -18,7 +18,7 @@ use serde_json::{Map, Value as Json};
 
 use super::adapter::{Adapter, OpenedStore};
 use super::plan::StorePlan;
-use super::servers::{ServerProcesses, shared_port};
+use super::servers::{ServerProcesses, cluster_setup_error, create_private_directory, shared_port};
 use super::url::StoreUrl;
 use crate::error::ExternalStoreError;
 
@@ -105,8 +105,7 @@ impl AdapterProgram {
         if url.is_some() {
             return Ok((NodeAddress::all_of(&plan.names), servers));
         }
-        let local_nodes = reserve_nodes(&mut servers, plan)
-            .map_err(|source| ExternalStoreError::Setup { member: "the local cluster".to_owned(), source })?;
+        let local_nodes = reserve_nodes(&mut servers, plan).map_err(cluster_setup_error)?;
         let request = AdapterRequest::Configure {
             nodes: &local_nodes,
             read_levels: &self.read_levels(plan),
@@ -188,7 +187,7 @@ fn reserve_nodes(servers: &mut ServerProcesses, plan: &StorePlan) -> io::Result<
     let mut nodes = Vec::new();
     for name in &plan.names {
         let directory = parent.join(name);
-        fs::create_dir(&directory)?;
+        create_private_directory(&directory)?;
         let address = servers.reserve_port()?;
         let mut relays = BTreeMap::new();
         for caller in plan.names.iter().filter(|caller| *caller != name) {

@@ -7,10 +7,13 @@
 //! servers' reports about each other, and `endpoint` finds the servers behind a load balancer.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use chinwag_fuzz_net::TcpRelay;
 use chinwag_history::history::{
     ConsistencyLevel, Operation, OperationKind, OperationOutcome, RecordedDot, RecordedVersion,
@@ -26,7 +29,7 @@ use tokio::time::{Instant, sleep};
 
 use super::adapter::{Adapter, OpenedStore, node_error};
 use super::plan::{StoreContext, StorePlan};
-use super::servers::ServerProcesses;
+use super::servers::{ServerProcesses, cluster_setup_error, write_secret};
 use super::support::{CONTROL_TIMEOUT, delete_keys, find_program};
 use super::url::StoreUrl;
 use crate::error::ExternalStoreError;
@@ -41,6 +44,8 @@ pub(super) use replicas::RedisReplicas;
 
 /// The time that a running node has to answer the first request.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The configuration file that gives the password to local servers.
+const LOGIN_FILE: &str = "login.conf";
 /// Writes reach the operating system before they are acknowledged, but are not fsynced. A replica's full
 /// synchronization starts at once, without waiting for other replicas.
 const SETTINGS: [&str; 10] = [
@@ -140,13 +145,20 @@ pub(super) async fn start(
     StorePlan { names, table, context, .. }: &StorePlan,
 ) -> Result<OpenedStore, ExternalStoreError> {
     let program = find_program(programs)?;
+    let mut secret = [0; 18];
+    getrandom::fill(&mut secret).map_err(|error| cluster_setup_error(io::Error::other(error)))?;
+    let password = BASE64_STANDARD.encode(secret);
+    let login = format!("requirepass {password}\nmasterauth {password}\n");
+    write_secret(&context.directory, LOGIN_FILE, &login).map_err(cluster_setup_error)?;
+    let connector = RedisConnector::default().with_login((None, Some(password)), 0);
     let mut servers = ServerProcesses::default();
     let mut pools = Vec::new();
     let mut primary: Option<(&String, SocketAddr)> = None;
     for name in names {
         let setup_error = |source| ExternalStoreError::Setup { member: name.clone(), source };
         let address = servers.reserve_port().map_err(setup_error)?;
-        let mut command = vec![program.to_owned(), "--port".to_owned(), address.port().to_string()];
+        let mut command = vec![program.to_owned(), format!("../{LOGIN_FILE}")];
+        command.extend(["--port".to_owned(), address.port().to_string()]);
         command.extend(SETTINGS.map(str::to_owned));
         if let Some((primary, at)) = primary {
             let relay = TcpRelay::start(table, name, primary, at).map_err(setup_error)?;
@@ -155,7 +167,7 @@ pub(super) async fn start(
         }
         servers.start(name, command, address.to_string(), &context.directory)?;
         servers.wait_until_ready().await?;
-        pools.push(RedisConnector::default().pool(name, &address.to_string())?);
+        pools.push(connector.pool(name, &address.to_string())?);
         primary = primary.or(Some((name, address)));
     }
     // The first write may reach a replica in its initial snapshot. The second shows that the replication stream

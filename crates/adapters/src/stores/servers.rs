@@ -1,11 +1,15 @@
 //! The server processes of an external store that an experiment starts. Each has its own port and directory,
 //! and is crashed, paused and restarted as the scenario directs. All are killed when the experiment ends,
 //! however it ends. This module is independent of the kind of store.
+//!
+//! Every local user can connect to 127.0.0.1 and read a command line. A server therefore needs a login, whose secret
+//! is in a file that only the owner can read.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -33,6 +37,26 @@ const LOG_LINES: usize = 5;
 
 /// The shell script that runs a server, forwards signals, and kills the server when this process exits.
 const WRAPPER_SCRIPT: &str = include_str!("servers/supervise.sh");
+
+/// Creates a node's directory if it is missing. Only the owner has access, because servers store their secrets there.
+pub(super) fn create_private_directory(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Writes `text` to a new file that only the owner can read, and returns the file's absolute path. The file is in
+/// `parent`, beside the directories of the nodes, and so survives the loss of a node's disk.
+pub(super) fn write_secret(parent: &Path, name: &str, text: &str) -> io::Result<PathBuf> {
+    fs::create_dir_all(parent)?;
+    let path = parent.canonicalize()?.join(name);
+    File::options().write(true).create_new(true).mode(0o600).open(&path)?.write_all(text.as_bytes())?;
+    Ok(path)
+}
+
+/// Creates the error for a failed preparation that concerns all nodes.
+pub(super) fn cluster_setup_error(source: io::Error) -> ExternalStoreError {
+    ExternalStoreError::Setup { member: "the local cluster".to_owned(), source }
+}
 
 /// The server processes by node name, and the network between them.
 #[derive(Debug, Default)]
@@ -131,7 +155,7 @@ impl Server {
     }
 
     fn spawn(&self) -> io::Result<RunningServer> {
-        fs::create_dir_all(&self.directory)?;
+        create_private_directory(&self.directory)?;
         let log = File::options().create(true).append(true).open(self.log_path())?;
         let mut wrapper = Command::new("sh");
         wrapper.args(["-c", WRAPPER_SCRIPT, "sh"]).args(&self.command).current_dir(&self.directory);

@@ -3,12 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::tls::StoreTls;
 
 /// The value of a query parameter is secret if the parameter's name contains one of these words.
 const SECRET_PARAMETERS: [&str; 4] = ["pass", "secret", "token", "properties"];
+/// The characters that would end a login, or be dropped from it, in the URL parser of an adapter.
+const DELIMITERS: &AsciiSet = &CONTROLS.add(b' ').add(b'/').add(b'?').add(b'#').add(b'[').add(b']');
 /// The schemes in which a login without a colon is a user.
 const SCHEMES_WITH_USER: [&str; 6] = ["postgres", "postgresql", "mongodb", "mongodb+srv", "mysql", "mariadb"];
 
@@ -19,7 +21,7 @@ const SCHEMES_WITH_USER: [&str; 6] = ["postgres", "postgresql", "mongodb", "mong
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoreUrl {
     scheme: String,
-    /// The text before the `@`, verbatim.
+    /// The text before the `@`, in which the [`DELIMITERS`] are percent-encoded.
     login: Option<String>,
     addresses: Vec<String>,
     /// The path and the query, verbatim.
@@ -123,6 +125,7 @@ impl FromStr for StoreUrl {
         if rest.contains('@') || login.as_ref().is_some_and(ends_in_query) {
             return Err(ParseStoreUrlError::UnescapedAt);
         }
+        let login = login.map(|login| utf8_percent_encode(&login, DELIMITERS).to_string());
         let (hosts, options) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let mut addresses = Vec::new();
         for (position, address) in (1..).zip(hosts.split(',')) {
@@ -210,13 +213,20 @@ mod tests {
             ("etcd://[::1]:2379", "etcd://[::1]:2379"),
             ("redis://hunter2@a:1", "redis://PASSWORD@a:1"),
             ("postgres://app@a:1/db", "postgres://app@a:1/db"),
-            ("redis://:hun/ter2@a:1,b:2", "redis://:PASSWORD@a:1,b:2"),
+            ("redis://:hun%2Fter2@a:1,b:2", "redis://:PASSWORD@a:1,b:2"),
             ("postgres://a:1/db?password=hunter2&x=y", "postgres://a:1/db?password=PASSWORD&x=y"),
         ] {
             let url: StoreUrl = text.parse().unwrap();
             assert_eq!(url.expose(), text);
             assert_eq!(format!("{url:?}"), format!("StoreUrl({shown})"));
         }
+    }
+
+    #[test]
+    fn password_cannot_end_the_login_for_an_adapter() {
+        let url: StoreUrl = "postgres://app:a/b?c#[d]%40@host/db".parse().unwrap();
+        assert_eq!(url.expose(), "postgres://app:a%2Fb%3Fc%23%5Bd%5D%40@host:5432/db");
+        assert_eq!(url.login().1.unwrap(), "a/b?c#[d]@");
     }
 
     #[test]

@@ -10,7 +10,9 @@ use std::time::Duration;
 use chinwag_client::TlsEnvironment;
 use chinwag_history::history::OperationOutcome;
 use http_body_util::BodyExt as _;
+use hyper::body::Bytes;
 use hyper::header::AUTHORIZATION;
+use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
 use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector};
 use hyper_util::client::legacy::Client;
@@ -53,20 +55,50 @@ enum CallError {
     Other(OperationOutcome),
 }
 
+/// The member that answers at an address.
+#[derive(Debug)]
+pub(super) struct MemberIdentity {
+    /// The member's ID as a decimal number, which is its form in the JSON API.
+    pub(super) id: String,
+    pub(super) is_leader: bool,
+}
+
+impl MemberIdentity {
+    fn from_metrics(metrics: &str) -> Option<Self> {
+        let after = |prefix| metrics.lines().find_map(|line| line.strip_prefix(prefix));
+        let (id, _) = after("etcd_server_id{server_id=\"")?.split_once('"')?;
+        Some(Self {
+            id: u64::from_str_radix(id, 16).ok()?.to_string(),
+            is_leader: after("etcd_server_is_leader ")? == "1",
+        })
+    }
+}
+
 impl EtcdGateway {
     /// Creates a client with the login and the TLS settings of `url`, without connecting.
-    pub(super) fn new(url: Option<&StoreUrl>) -> Result<Self, ExternalStoreError> {
-        let tls = url.and_then(|url| url.tls.as_ref());
-        let is_encrypted = tls.is_some() || url.is_some_and(|url| url.scheme() == "etcds");
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        let connector = HttpsConnector::from((tcp, Arc::new(tls_config(tls, is_encrypted)?)));
-        let login = match url.map(StoreUrl::login).unwrap_or_default() {
+    pub(super) fn for_url(url: &StoreUrl) -> Result<Self, ExternalStoreError> {
+        let login = match url.login() {
             (None, None) => None,
             (Some(name), Some(password)) => Some(json!({ "name": name, "password": password })),
             _ => return Err(ExternalStoreError::UrlOptions("etcd://USER:PASSWORD@HOST:PORT")),
         };
+        Self::new(url.tls.as_ref(), url.tls.is_some() || url.scheme() == "etcds", login)
+    }
+
+    /// Creates a client that logs in with the certificate of `tls`, without connecting.
+    pub(super) fn with_certificate(tls: &StoreTls) -> Result<Self, ExternalStoreError> {
+        Self::new(Some(tls), true, None)
+    }
+
+    fn new(
+        tls: Option<&StoreTls>,
+        is_encrypted: bool,
+        login: Option<Json>,
+    ) -> Result<Self, ExternalStoreError> {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        let connector = HttpsConnector::from((tcp, Arc::new(tls_config(tls, is_encrypted)?)));
         Ok(Self {
             client: Client::builder(TokioExecutor::new()).build(connector),
             scheme: if is_encrypted { "https" } else { "http" },
@@ -98,10 +130,23 @@ impl EtcdGateway {
             }
             result
         };
-        match timeout(limit, calling).await {
-            Ok(result) => result.map_err(CallError::into_outcome),
-            Err(_elapsed) => Err(OperationOutcome::Unknown { reason: "the request timed out".to_owned() }),
-        }
+        within(limit, calling).await
+    }
+
+    /// Identifies the member at `address` by its metrics, which need no privilege. In several releases of etcd 3.5
+    /// and 3.6, only root may call `maintenance/status`.
+    pub(super) async fn identify(
+        &self,
+        address: &str,
+        limit: Duration,
+    ) -> Result<MemberIdentity, OperationOutcome> {
+        let request = Request::get(format!("{}://{address}/metrics", self.scheme));
+        let (status, body) = within(limit, self.send(request, String::new())).await?;
+        MemberIdentity::from_metrics(&String::from_utf8_lossy(&body)).ok_or_else(|| {
+            OperationOutcome::Unknown {
+                reason: format!("the response to /metrics, with status {status}, is not that of etcd"),
+            }
+        })
     }
 
     /// Sends a request that is not measured, and repeats the request once if etcd rejects it.
@@ -142,20 +187,11 @@ impl EtcdGateway {
         body: &Json,
         token: Option<&str>,
     ) -> Result<Json, CallError> {
-        let rejected = |reason| CallError::Other(OperationOutcome::Rejected { reason });
-        let unknown = |reason| CallError::Other(OperationOutcome::Unknown { reason });
         let mut request = Request::post(format!("{}://{address}/v3/{path}", self.scheme));
         if let Some(token) = token {
             request = request.header(AUTHORIZATION, token);
         }
-        let request = request.body(body.to_string()).map_err(|error| rejected(error.to_string()))?;
-        let response = self.client.request(request).await.map_err(|error| match error.is_connect() {
-            true => rejected(root_cause(&error)),
-            false => unknown(root_cause(&error)),
-        })?;
-        let status = response.status();
-        let body =
-            response.into_body().collect().await.map_err(|error| unknown(root_cause(&error)))?.to_bytes();
+        let (status, body) = self.send(request, body.to_string()).await?;
         let response: Json = serde_json::from_slice(&body).map_err(|_invalid| {
             unknown(format!("the response, with status {status}, is not that of etcd"))
         })?;
@@ -168,6 +204,35 @@ impl EtcdGateway {
             _ => Err(unknown(message)),
         }
     }
+
+    async fn send(&self, request: Builder, body: String) -> Result<(StatusCode, Bytes), CallError> {
+        let request = request.body(body).map_err(|error| rejected(error.to_string()))?;
+        let response = self.client.request(request).await.map_err(|error| match error.is_connect() {
+            true => rejected(root_cause(&error)),
+            false => unknown(root_cause(&error)),
+        })?;
+        let status = response.status();
+        let body = response.into_body().collect().await.map_err(|error| unknown(root_cause(&error)))?;
+        Ok((status, body.to_bytes()))
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, CallError>>,
+) -> Result<T, OperationOutcome> {
+    let result = timeout(limit, call)
+        .await
+        .unwrap_or_else(|_elapsed| Err(unknown("the request timed out".to_owned())));
+    result.map_err(CallError::into_outcome)
+}
+
+fn rejected(reason: String) -> CallError {
+    CallError::Other(OperationOutcome::Rejected { reason })
+}
+
+fn unknown(reason: String) -> CallError {
+    CallError::Other(OperationOutcome::Unknown { reason })
 }
 
 impl CallError {

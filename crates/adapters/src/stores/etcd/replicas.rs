@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 
-use super::gateway::EtcdGateway;
-use super::{decode, is_leader};
+use super::decode;
+use super::gateway::{EtcdGateway, MemberIdentity};
 use crate::error::ExternalStoreError;
 use crate::stores::adapter::node_error;
 use crate::stores::discovery::{LAG_KEY, highest_sequence};
@@ -67,7 +67,7 @@ impl EtcdReplicas {
         let mut hasher = DefaultHasher::new();
         context.namespace.hash(&mut hasher);
         Ok(Self {
-            gateway: EtcdGateway::new(Some(url))?,
+            gateway: EtcdGateway::for_url(url)?,
             seeds: url.addresses().to_vec(),
             key: BASE64_STANDARD.encode(context.key_prefix() + LAG_KEY),
             lease: (hasher.finish() >> 1).to_string(),
@@ -78,9 +78,11 @@ impl EtcdReplicas {
 
     async fn examine(&self, address: &str) -> Result<NodeStatus, String> {
         let request = json!({});
-        let ask = |path| self.gateway.control(address, path, &request, self.timeout);
-        let (status, list) = tokio::try_join!(ask("maintenance/status"), ask("cluster/member/list"))
-            .map_err(|outcome| outcome.reason().to_owned())?;
+        let (MemberIdentity { id, is_leader }, list) = tokio::try_join!(
+            self.gateway.identify(address, self.timeout),
+            self.gateway.control(address, "cluster/member/list", &request, self.timeout)
+        )
+        .map_err(|outcome| outcome.reason().to_owned())?;
         let listed = || list["members"].as_array().into_iter().flatten();
         let members = listed().map(|member| {
             let urls = member["clientURLs"].as_array().into_iter().flatten();
@@ -89,10 +91,10 @@ impl EtcdReplicas {
             (text(&member["ID"]), addresses.collect())
         });
         Ok(NodeStatus {
-            cluster: text(&status["header"]["cluster_id"]),
-            is_leader: is_leader(&status),
-            id: text(&status["header"]["member_id"]),
-            term: text(&status["raftTerm"]).parse().unwrap_or(0),
+            cluster: text(&list["header"]["cluster_id"]),
+            id,
+            is_leader,
+            term: text(&list["header"]["raft_term"]).parse().unwrap_or(0),
             members: members.collect(),
             learners: listed()
                 .filter(|member| member["isLearner"] == true)
@@ -200,4 +202,48 @@ fn members(nodes: &[(String, Result<NodeStatus, String>)]) -> Vec<Member> {
 /// Returns a string field. The gateway also encodes 64-bit numbers as strings.
 fn text(field: &Json) -> String {
     field.as_str().unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy, sink};
+    use tokio::net::TcpStream;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::stores::servers::LocalListener;
+
+    /// Answers as etcd 3.5.30 answers a user without the role root.
+    async fn answer(stream: TcpStream) -> std::io::Result<()> {
+        let mut stream = BufReader::new(stream);
+        let mut request = String::new();
+        stream.read_line(&mut request).await?;
+        let (status, body) = match request.split(' ').nth(1).unwrap() {
+            "/metrics" => (200, "etcd_server_id{server_id=\"ff\"} 1\netcd_server_is_leader 1\n"),
+            "/v3/auth/authenticate" => (200, r#"{"token":"t"}"#),
+            "/v3/cluster/member/list" => (
+                200,
+                r#"{"header":{"cluster_id":"1","member_id":"255","raft_term":"2"},"members":[{"ID":"255"}]}"#,
+            ),
+            _ => (403, r#"{"message":"etcdserver: permission denied"}"#),
+        };
+        let head = format!("HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: {}", body.len());
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await?;
+        copy(&mut stream, &mut sink()).await.map(drop)
+    }
+
+    #[tokio::test]
+    async fn leader_is_found_without_the_role_root() {
+        let server = LocalListener::start(answer).await.unwrap();
+        let context = StoreContext {
+            directory: "unused".into(),
+            namespace: "test".to_owned(),
+            interrupt: CancellationToken::new(),
+            on_warning: |warning| panic!("{warning}"),
+        };
+        let url = format!("etcd://app:password@{}", server.address).parse().unwrap();
+        let store = EtcdReplicas::new(&url, &context, Duration::from_secs(30)).unwrap();
+        let leader = Member::new(&server.address.to_string(), Ok(MemberRole::Primary));
+        assert_eq!(store.discover(&[]).await.unwrap().members, [leader]);
+    }
 }

@@ -6,8 +6,8 @@ use chinwag_history::history::OperationOutcome;
 use parking_lot::Mutex;
 use redis::aio::{ConnectionLike as _, MultiplexedConnection};
 use redis::{
-    AsyncConnectionConfig, Client, ClientTlsConfig, FromRedisValue, IntoConnectionInfo as _, Pipeline,
-    RedisConnectionInfo, RedisResult, TlsCertificates, Value,
+    AsyncConnectionConfig, Client, ClientTlsConfig, ConnectionAddr, FromRedisValue, IntoConnectionInfo as _,
+    Pipeline, RedisConnectionInfo, RedisResult, TlsCertificates, Value,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -94,7 +94,7 @@ impl RedisTarget {
             return Ok(());
         }
         let grant = |connector: &RedisConnector, privileges, place| {
-            let user = connector.settings.username().unwrap_or("default");
+            let user = quote_argument(connector.settings.username().unwrap_or("default"));
             format!("`ACL SETUSER {user} {privileges}` on every {place}")
         };
         let mut grants = vec![grant(&self.connector, SERVER_PRIVILEGES, "server")];
@@ -103,6 +103,14 @@ impl RedisTarget {
         }
         Err(ExternalStoreError::Privileges { error: error.to_owned(), grants: grants.join(", and ") })
     }
+}
+
+/// Returns `text` as one argument at the prompt of `redis-cli`.
+fn quote_argument(text: &str) -> String {
+    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
+        return text.to_owned();
+    }
+    format!("\"{}\"", text.as_bytes().escape_ascii())
 }
 
 fn read_certificates(url: &StoreUrl) -> Result<Option<TlsCertificates>, ExternalStoreError> {
@@ -117,7 +125,12 @@ fn read_certificates(url: &StoreUrl) -> Result<Option<TlsCertificates>, External
 }
 
 impl RedisConnector {
-    fn with_login(&self, (user, password): (Option<String>, Option<String>), database: u32) -> Self {
+    /// Returns these settings with another login and database.
+    pub(super) fn with_login(
+        &self,
+        (user, password): (Option<String>, Option<String>),
+        database: u32,
+    ) -> Self {
         let mut settings = RedisConnectionInfo::default().set_db(database.into()).set_skip_set_lib_name();
         if let Some(user) = user {
             settings = settings.set_username(user);
@@ -130,15 +143,23 @@ impl RedisConnector {
 
     /// Creates a pool for the node `name` at `address`, without connecting.
     pub(super) fn pool(&self, name: &str, address: &str) -> Result<RedisPool, ExternalStoreError> {
-        let client = self.client(address);
+        let (host, port) = address
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host.trim_matches(['[', ']']), port.parse().ok()?)))
+            .ok_or_else(|| node_error(name, "has no address of the form HOST:PORT".to_owned()))?;
+        let client = self.client(host.to_owned(), port);
         let client = client.map_err(|error| node_error(name, format!("cannot be queried: {error}")))?;
         Ok(RedisPool { name: name.to_owned(), client, idle: Mutex::default(), pinned: None })
     }
 
-    fn client(&self, address: &str) -> RedisResult<Client> {
-        let scheme = if self.is_encrypted { "rediss" } else { "redis" };
-        let info =
-            format!("{scheme}://{address}").into_connection_info()?.set_redis_settings(self.settings.clone());
+    /// `host` may come from a server, and so is never put into a URL, where it could set options.
+    fn client(&self, host: String, port: u16) -> RedisResult<Client> {
+        let address = if self.is_encrypted {
+            ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None }
+        } else {
+            ConnectionAddr::Tcp(host, port)
+        };
+        let info = address.into_connection_info()?.set_redis_settings(self.settings.clone());
         match &self.certificates {
             Some(certificates) => Client::build_with_tls(info, certificates.clone()),
             None => Client::open(info),
@@ -232,4 +253,26 @@ pub(super) fn is_rejection(reply: &Value) -> bool {
 
 pub(super) fn failed_outcome(is_rejected: bool, reason: String) -> OperationOutcome {
     if is_rejected { OperationOutcome::Rejected { reason } } else { OperationOutcome::Unknown { reason } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_in_a_hint_is_one_argument() {
+        for (user, expected) in [("app", "app"), ("a%20nopass%22%0A", r#""a nopass\"\n""#)] {
+            let target = RedisTarget::parse(&format!("redis://{user}:x@a").parse().unwrap()).unwrap();
+            let hint = target.check_denial("NOPERM").unwrap_err().hint().unwrap();
+            assert!(hint.contains(&format!("SETUSER {expected} ~chinwag:*")), "{hint}");
+        }
+    }
+
+    #[test]
+    fn address_from_a_server_is_only_a_host_and_a_port() {
+        for (address, host) in [("[::1]:7", "::1"), ("a@b/0?protocol=3#:7", "a@b/0?protocol=3#")] {
+            let pool = RedisConnector::default().pool(address, address).unwrap();
+            assert_eq!(*pool.client.get_connection_info().addr(), ConnectionAddr::Tcp(host.to_owned(), 7));
+        }
+    }
 }
