@@ -250,7 +250,7 @@ class Postgres(ManagedAdapter, DiscoveringAdapter):
                 exec postgres -D data {shlex.join(f"--{name}={value}" for name, value in settings.items())}"""
             command = ["sh", "-ec", script]
             if os.geteuid() == 0:  # PostgreSQL cannot run as root.
-                for path in node.directory, *Path(node.directory).iterdir():
+                for path in Path(node.directory), *Path(node.directory).iterdir():
                     os.chown(path, NOBODY, NOBODY)
                 setpriv = find_program("setpriv", install="util-linux")
                 command = [setpriv, f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", *command]

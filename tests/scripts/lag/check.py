@@ -18,7 +18,7 @@ from discovery_checks import balancer_is_bypassed, reader_endpoint
 from etcd_deployment import Etcd
 from lab import Failure, Lab
 from mongodb_deployment import MongoDB
-from mysql_deployments import MariaDb, MySql, no_errant_transactions
+from mysql_deployments import MariaDb, MySql, database_name, no_errant_transactions, textual_read_only
 from postgres_deployments import (
     PgBouncer,
     Pgpool,
@@ -28,6 +28,7 @@ from postgres_deployments import (
     publication,
     refusal,
     restored_copy,
+    schema_name,
     standby_url,
 )
 from redis_deployments import Cluster, Redis, Sentinel
@@ -40,12 +41,13 @@ def complete(start: Start, *own: checks.Check) -> tuple[Start, list[checks.Check
     return start, [*checks.ALL, *own, *discovery_checks.all_of(start)]
 
 
-# CI runs `pgbouncer` and `sentinel`. Their discovery is checked in `postgres` and `valkey-sentinel`.
+# CI runs `pgbouncer`, `sentinel` and `mariadb-queries`. Their discovery is checked in `postgres`,
+# `valkey-sentinel` and `mariadb`.
 DEPLOYMENTS: dict[str, tuple[Start, list[checks.Check]]] = {
     "postgres": complete(
         Postgres, standby_url, backup_on_standby, publication, restored_copy, reader_endpoint
     ),
-    "pgbouncer": (PgBouncer, [*checks.ALL, pooled_experiment]),
+    "pgbouncer": (PgBouncer, [*checks.ALL, pooled_experiment, schema_name]),
     "pgpool": (Pgpool, [refusal]),
     "redis": complete(partial(Redis, program="redis-server"), reader_endpoint),
     "sentinel": (partial(Sentinel, program="redis-server"), checks.ALL),
@@ -57,6 +59,7 @@ DEPLOYMENTS: dict[str, tuple[Start, list[checks.Check]]] = {
     "etcd": complete(Etcd, balancer_is_bypassed),
     "mysql": complete(MySql, reader_endpoint, no_errant_transactions),
     "mariadb": complete(MariaDb, reader_endpoint, no_errant_transactions),
+    "mariadb-queries": (MariaDb, [database_name, textual_read_only]),
     "couchdb": complete(CouchDb, balancer_is_bypassed),
 }
 

@@ -20,17 +20,24 @@ SOAK_FAILOVERS_MIN = 20  # Single samples of the memory differ by more than the 
 LISTEN = ("--listen", "127.0.0.1:0")
 
 
-def set_up(runner: Runner) -> None:
+def set_up(runner: Runner, url: str | None = None) -> None:
     """Follows the hint of one run. The login has no other privileges, so the later checks test that hint."""
     if not runner.store.needs_setup:
         return
-    with runner.start("lag", runner.store.url()) as run:
+    with runner.start("lag", url or runner.store.url()) as run:
         runner.expect("before the setup, exit code", run.process.wait(PATIENCE_SECONDS), 2)
     if "hint: as an administrator" not in run.output():
         raise Failure(f"chinwag printed no statements: {run.output()}")
     runner.store.follow_hint(run.output().partition("hint: ")[2].strip())
     runner.store.settle()
     runner.before = runner.store.bystander()
+
+
+def set_up_and_measure(runner: Runner, url: str) -> None:
+    """Checks a URL whose names need quotes, both in the hint and in the queries."""
+    set_up(runner, url)
+    run = runner.run("lag", url, "--duration", "2s", "--timeout", "30s")
+    runner.expect("names with special characters, exit code", run.process.returncode, 0)
 
 
 def measure(runner: Runner, *flags: str, further_nodes: tuple[str, ...] = ()) -> Run:

@@ -1,16 +1,29 @@
 """MySQL and MariaDB with two asynchronous replicas, neither of which has `read_only`."""
 
 import getpass
+import shlex
 import signal
+import sys
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pymysql
 
+from checks import set_up_and_measure
 from deployment import Deployment, Node
-from lab import HOSTS, Failure, Lab, run, wait_until
+from lab import HOSTS, PATIENCE_SECONDS, Failure, Lab, run, wait_until
 from runner import Runner
+
+ADAPTERS = Path(__file__).resolve().parents[3] / "crates/adapters/python"
+# The server answers this adapter as MariaDB 12 does, whose `read_only` is an enumeration.
+TEXTUAL_READ_ONLY = f"""import sys
+    sys.path.append({str(ADAPTERS)!r})
+    from mysql_adapter import MySQL, serve
+    execute, text = MySQL.execute, "IF(@@read_only, 'ON', 'OFF')"
+    MySQL.execute = lambda self, to, sql, *rest: execute(self, to, sql.replace("@@read_only", text), *rest)
+    serve(MySQL())"""
 
 
 class MySql(Deployment):
@@ -164,3 +177,23 @@ def no_errant_transactions(runner: Runner) -> None:
     assert isinstance(store, MySql)
     store.settle()
     runner.expect("distinct sets of transactions on the nodes", len(store.positions()), 1)
+
+
+def database_name(runner: Runner) -> None:
+    store = runner.store
+    assert isinstance(store, MySql)
+    store.admin(store.primary, "CREATE DATABASE `a``; %s{}`")
+    set_up_and_measure(runner, store.url().removesuffix("app") + "a%60%3B%20%25s%7B%7D")
+
+
+def textual_read_only(runner: Runner) -> None:
+    store = runner.store
+    assert isinstance(store, MySql)
+    adapter = store.lab.write("textual_read_only.py", TEXTUAL_READ_ONLY)
+    target = "exec:" + shlex.join([sys.executable, "-B", adapter, store.url()])
+    for value, code in ("ON", 2), ("OFF", 0):
+        store.admin(store.primary, f"SET GLOBAL read_only = {value}")
+        with runner.start("lag", target, "--duration", "2s", "--timeout", "30s") as run:
+            runner.expect(
+                f"`read_only` is the text {value}, exit code", run.process.wait(PATIENCE_SECONDS), code
+            )

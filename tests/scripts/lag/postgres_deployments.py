@@ -3,10 +3,11 @@
 import signal
 from functools import partial
 from typing import Any
+from urllib.parse import quote
 
 import psycopg
 
-from checks import await_measurement, measure
+from checks import await_measurement, measure, set_up_and_measure
 from deployment import Deployment, Node
 from lab import HOSTS, PATIENCE_SECONDS, UNPRIVILEGED, Lab, run, wait_until
 from relay import Address, Delay, Route
@@ -24,7 +25,7 @@ BYSTANDER = """SELECT name, setting FROM pg_settings WHERE source <> 'default'
 
 
 def query(connection: str, statement: str, **options: Any) -> list[tuple[Any, ...]]:
-    with psycopg.connect(connection, autocommit=True, **options) as client:
+    with psycopg.connect(connection, autocommit=True, client_encoding="UTF8", **options) as client:
         cursor = client.execute(statement)
         return cursor.fetchall() if cursor.description else []
 
@@ -38,7 +39,9 @@ class Postgres(Deployment):
     def __init__(self, lab: Lab) -> None:
         super().__init__(lab)
         self.port, self.link_port = lab.port(), lab.port()
-        run("initdb", "-D", HOSTS[0], "-U", "postgres", "--no-sync", cwd=lab.directory, **UNPRIVILEGED)
+        # The C locale selects the encoding SQL_ASCII. Experiments cover UTF8 with their own servers.
+        flags = f"-D {HOSTS[0]} -U postgres --no-sync --locale=C"
+        run("initdb", *flags.split(), cwd=lab.directory, **UNPRIVILEGED)
         lab.write(
             f"{HOSTS[0]}/pg_hba.conf",
             """local all,replication postgres trust
@@ -254,6 +257,16 @@ def pooled_experiment(runner: Runner) -> None:
     run = runner.run("experiment", "run", "--store", store.url(), *flags.split())
     runner.expect("experiment with the write level `local`, exit code", run.process.returncode, 0)
     require_standby("")
+
+
+def schema_name(runner: Runner) -> None:
+    store, name = runner.store, "%s{}'\"; é"
+    assert isinstance(store, Postgres)
+    store.admin(
+        store.primary, psycopg.sql.SQL("CREATE SCHEMA {}").format(psycopg.sql.Identifier(name)).as_string()
+    )
+    # Only the `@` of a password must be escaped.
+    set_up_and_measure(runner, store.url().replace("%2F", "/") + f"?schema={quote(name)}")
 
 
 def standby_url(runner: Runner) -> None:

@@ -33,7 +33,7 @@ KEYS = [
     "*",
     ">",
     "a.b",
-    "a\r\nPING",
+    "a\tb",
     "'; --",
     "\\",
     '"`',
@@ -152,7 +152,7 @@ def processes(directory: Path) -> dict[Path, bytes]:
 
 
 def server_ports(directory: Path) -> set[int]:
-    """Returns the servers' ports, without the proxies of chinwag and the adapter, which run in `directory`."""
+    """Returns the servers' ports, without the proxies of chinwag and the adapter that run in `directory`."""
     files = set()
     for process in processes(directory):
         with suppress(OSError):
@@ -224,7 +224,13 @@ def test_keys_of_a_trace_and_the_path_of_the_servers_stay_text(name: str, direct
         requests = [(operation, key) for operation in ("put", "get") for key in KEYS]
         rows = [(index / 10, *request) for index, request in enumerate(requests)]
         csv.writer(file).writerows([("time", "operation", "key"), *rows])
-    with experiment(name, directory, "--trace", "trace.csv", "--timeout", "30s") as run:
+    with experiment(name, directory, "--trace", "trace.csv", "--timeout", "10s") as run:
         summary = json.loads(run.communicate(timeout=PATIENCE_S)[0])
     assert (run.returncode, summary["violations"]) == (0, [])
-    assert (summary["stale"]["count"], summary["stale"]["n"]) == (0, len(KEYS))
+    assert summary["stale"]["count"] == 0
+    [history] = directory.glob("out/**/history.jsonl")
+    operations = [it["op"] for it in map(json.loads, history.read_text().splitlines()) if "op" in it]
+    assert {it["outcome"] for it in operations} <= {"ok", "not_found"}
+    written = {(it["key"], it["value"]) for it in operations if it["kind"] == "put"}
+    read = {(it["key"], version["value"]) for it in operations for version in it.get("returned", [])}
+    assert {key for key, _ in written} == set(KEYS) and read and read <= written

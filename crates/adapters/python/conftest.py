@@ -1,0 +1,1 @@
+"""This file makes pytest add the adapters' directory to the path from which the tests import."""
