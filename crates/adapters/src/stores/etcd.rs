@@ -44,8 +44,9 @@ const PROGRAM: &str = "etcd";
 /// The port of the peer addresses that the nodes advertise. Nothing is sent to these addresses directly: each
 /// node connects through its own proxy, which therefore knows both ends of every connection.
 const PEER_PORT: u16 = 2380;
-/// The file with the certificate and the key that local nodes and their client share.
-const CERTIFICATE_FILE: &str = "login.pem";
+/// The files of the certificate that local nodes and their client share.
+const CERTIFICATE_FILE: &str = "login.crt";
+const KEY_FILE: &str = "login.key";
 
 /// The clients of all nodes.
 #[derive(Debug)]
@@ -148,8 +149,9 @@ pub(super) async fn start(
         let mut command: Vec<_> = command.split(' ').map(str::to_owned).collect();
         for prefix in ["--", "--peer-"] {
             command.push(format!("{prefix}client-cert-auth"));
-            let files = ["cert-file", "key-file", "trusted-ca-file"];
-            command.extend(files.map(|flag| format!("{prefix}{flag}=../{CERTIFICATE_FILE}")));
+            command.push(format!("{prefix}trusted-ca-file=../{CERTIFICATE_FILE}"));
+            command.push(format!("{prefix}cert-file=../{CERTIFICATE_FILE}"));
+            command.push(format!("{prefix}key-file=../{KEY_FILE}"));
         }
         nodes.insert(name.clone(), EtcdClient::new(&own.to_string(), &gateway, context));
         servers.start(&name, command, own.to_string(), &context.directory)?;
@@ -161,16 +163,16 @@ pub(super) async fn start(
     Ok(OpenedStore::new(EtcdAdapter { nodes }, servers))
 }
 
-/// Writes a new self-signed certificate for `hosts`, and its key, to [`CERTIFICATE_FILE`] in `directory`.
+/// Writes a new self-signed certificate for `hosts`, and its key, to `directory`.
 fn create_certificate(directory: &Path, hosts: Vec<String>) -> io::Result<StoreTls> {
-    let pem = |label: &str, der: &[u8]| {
-        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64_STANDARD.encode(der))
+    let write = |file, label: &str, der: &[u8]| {
+        let body = BASE64_STANDARD.encode(der);
+        write_secret(directory, file, &format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n"))
     };
     let created = rcgen::generate_simple_self_signed(hosts).map_err(io::Error::other)?;
-    let text =
-        [pem("CERTIFICATE", created.cert.der()), pem("PRIVATE KEY", &created.signing_key.serialize_der())];
-    let path = write_secret(directory, CERTIFICATE_FILE, &text.concat())?;
-    Ok(StoreTls { ca: path.clone(), client: Some(ClientCertificate { cert: path.clone(), key: path }) })
+    let cert = write(CERTIFICATE_FILE, "CERTIFICATE", created.cert.der())?;
+    let key = write(KEY_FILE, "PRIVATE KEY", &created.signing_key.serialize_der())?;
+    Ok(StoreTls { ca: cert.clone(), client: Some(ClientCertificate { cert, key }) })
 }
 
 /// Makes the node `name` the leader.
