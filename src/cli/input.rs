@@ -1,9 +1,9 @@
 //! The input of a prompt: a terminal with line editing, history and completion, or a pipe.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, BufRead, IsTerminal};
 use std::path::PathBuf;
 
-use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
+use chinwag_text::input::PIPED_COMMAND;
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -17,8 +17,6 @@ use crate::cli::output;
 
 /// The maximum number of lines in the history file.
 const HISTORY_LINES_MAX: usize = 1_000;
-/// The maximum length of a line read from a pipe, in bytes. Exceeds the largest request, escapes included.
-const LINE_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 
 /// The source of a prompt's lines.
 pub(crate) enum PromptInput {
@@ -89,13 +87,7 @@ impl PromptInput {
 }
 
 fn read_piped_line(input: &mut impl BufRead) -> io::Result<InputLine> {
-    let mut line = String::new();
-    let limit = u64::try_from(LINE_BYTES_MAX).unwrap_or(u64::MAX);
-    match input.by_ref().take(limit).read_line(&mut line)? {
-        0 => Ok(InputLine::End),
-        LINE_BYTES_MAX if !line.ends_with('\n') => Err(io::ErrorKind::FileTooLarge.into()),
-        _ => Ok(InputLine::Text(line)),
-    }
+    Ok(PIPED_COMMAND.read_line(input)?.map_or(InputLine::End, InputLine::Text))
 }
 
 impl LineEditor {

@@ -5,8 +5,12 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use chinwag_text::terminal;
 use parking_lot::Mutex;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
@@ -61,7 +65,10 @@ impl Logger {
         // By default, failing to write a line, for example to a closed terminal, would cause a panic.
         let lines = fmt::layer().with_writer(log.sink.clone()).log_internal_errors(false);
         let lines = match format {
-            LogFormat::Text => lines.with_ansi(file.is_none() && io::stderr().is_terminal()).boxed(),
+            LogFormat::Text => lines
+                .fmt_fields(EscapedFields)
+                .with_ansi(file.is_none() && io::stderr().is_terminal())
+                .boxed(),
             LogFormat::Json => lines.json().flatten_event(true).boxed(),
         };
         tracing_subscriber::registry().with(filtering).with(lines).init();
@@ -94,6 +101,17 @@ impl Logger {
     }
 }
 
+/// Formats the message and the fields of a text line so that they can neither control a terminal nor forge a line.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&terminal::message(&text))
+    }
+}
+
 impl Write for &LogSink {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.0.lock().as_mut().map_or_else(|| io::stderr().write(line), |file| file.write(line))
@@ -101,5 +119,24 @@ impl Write for &LogSink {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_cannot_control_the_terminal_or_forge_a_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let lines =
+            fmt::layer().fmt_fields(EscapedFields).with_ansi(false).with_writer(file.reopen().unwrap());
+        let name = "a\x1b[2J\nERROR";
+        tracing::subscriber::with_default(
+            tracing_subscriber::registry().with(lines),
+            || tracing::warn!(%name),
+        );
+        let log = std::fs::read_to_string(&file).unwrap();
+        assert!(log.ends_with("name=a\\u001b[2J\n  ERROR\n"), "{log:?}");
     }
 }

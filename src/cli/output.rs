@@ -1,4 +1,7 @@
 //! Output helpers: results go to standard output, and diagnostics to standard error.
+//!
+//! All text passes through [`terminal::block`], so that no command can print a control character from a user's data. A
+//! JSON document keeps its value. Only [`print_bytes`] writes data unchanged.
 
 pub(crate) mod progress;
 pub(crate) mod stored_key;
@@ -7,6 +10,7 @@ pub(crate) mod text;
 
 use std::io::{self, Write};
 
+use chinwag_text::terminal;
 use serde::Serialize;
 
 use crate::cli::failure::{CliError, Diagnostic};
@@ -24,18 +28,28 @@ impl Diagnostic for StdoutError {
 
 /// Prints `text` without adding a newline.
 pub(crate) fn print(text: &str) -> Result<(), CliError> {
-    print_bytes(text.as_bytes())
+    Ok(try_print(text).map_err(StdoutError)?)
+}
+
+/// Prints `text` in a style, if standard output is a terminal. Adds no newline.
+#[cfg(feature = "study")]
+pub(crate) fn print_styled(text: &str, style: &console::Style) -> Result<(), CliError> {
+    print_bytes(style.apply_to(terminal::block(text)).to_string().as_bytes())
 }
 
 /// Prints raw bytes. Ignores a broken pipe.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
-    Ok(try_print(bytes).map_err(StdoutError)?)
+    Ok(ignore_broken_pipe(write(bytes)).map_err(StdoutError)?)
 }
 
-/// Like [`print_bytes`], but returns the I/O error so that the caller can add context. Ignores a broken pipe,
+/// Like [`print`], but returns the I/O error so that the caller can add context. Ignores a broken pipe,
 /// as when piped into `head`: the command continues, and its exit code reports its own outcome.
-pub(crate) fn try_print(bytes: &[u8]) -> io::Result<()> {
-    match write(bytes) {
+pub(crate) fn try_print(text: &str) -> io::Result<()> {
+    ignore_broken_pipe(write(terminal::block(text).as_bytes()))
+}
+
+fn ignore_broken_pipe(written: io::Result<()>) -> io::Result<()> {
+    match written {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         written => written,
     }
@@ -43,7 +57,7 @@ pub(crate) fn try_print(bytes: &[u8]) -> io::Result<()> {
 
 /// Prints one chunk of an unbounded stream. Returns an error on a broken pipe, so that the caller stops.
 pub(crate) fn print_chunk(text: &str) -> Result<(), CliError> {
-    Ok(write(text.as_bytes()).map_err(StdoutError)?)
+    Ok(write(terminal::block(text).as_bytes()).map_err(StdoutError)?)
 }
 
 fn write(bytes: &[u8]) -> io::Result<()> {
@@ -58,19 +72,20 @@ pub(crate) fn print_json(document: &impl Serialize) -> Result<(), CliError> {
 
 /// Formats a document as one line of JSON, including the newline.
 pub(crate) fn json_line(document: &impl Serialize) -> String {
-    serde_json::to_string(document).expect("every map in a document has string keys") + "\n"
+    let json = serde_json::to_string(document).expect("every map in a document has string keys");
+    format!("{}\n", terminal::inline(&json))
 }
 
 /// Prints a line on standard error. Ignores write errors.
 pub(crate) fn print_stderr(text: &str) {
-    writeln!(io::stderr(), "{text}").ok();
+    writeln!(io::stderr(), "{}", terminal::block(text)).ok();
 }
 
 /// Prints an error and an optional hint on standard error, in the format that all commands use.
 pub(crate) fn print_error(error: &str, hint: Option<&str>) {
-    print_stderr(&format!("error: {error}"));
+    print_stderr(&format!("error: {}", terminal::message(error)));
     if let Some(hint) = hint {
-        print_stderr(&format!("hint: {hint}"));
+        print_stderr(&format!("hint: {}", terminal::message(hint)));
     }
 }
 

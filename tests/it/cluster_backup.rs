@@ -99,7 +99,7 @@ async fn restore_rejects_a_conflicting_role_and_names_superseded_credentials() {
     target.run("x", &["auth", "role", "set", "shop", "admin:*"]).await.text();
     target.run("x", &["auth", "credential", "create", "prometheus", "--role", "monitor"]).await.text();
     let restore = async || target.run_with_input("x", &["cluster", "restore", "-"], &backup).await;
-    restore().await.assert_failed(2, &["credential \"shop\"", "chinwag auth role set shop 'read:default'"]);
+    restore().await.assert_failed(2, &["credential \"shop\"", "chinwag auth role set shop read:default"]);
 
     // The second attempt needs an empty bucket, so its success shows that the first attempt wrote nothing.
     target.run("x", &["auth", "role", "set", "shop", "read:default"]).await.text();

@@ -12,20 +12,31 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
         "chinwag",
         &[
             "adapters", "server", "gateway", "lab", "observer", "history", "load", "node", "client",
-            "protocol", "fuzz-net",
+            "protocol", "fuzz-net", "text",
         ],
     ),
     (
         "lab",
-        &["observer", "sim", "gateway", "history", "node", "client", "protocol", "consensus", "fuzz-net"],
+        &[
+            "observer",
+            "sim",
+            "gateway",
+            "history",
+            "node",
+            "client",
+            "protocol",
+            "consensus",
+            "fuzz-net",
+            "text",
+        ],
     ),
-    ("observer", &["sim", "history", "node", "client", "protocol", "fuzz-net", "safety"]),
+    ("observer", &["sim", "history", "node", "client", "protocol", "fuzz-net", "safety", "text"]),
     // Only the tests of `sim` use `gateway`.
     ("sim", &["gateway", "node", "client", "protocol", "fuzz-net", "safety"]),
-    ("server", &["node", "gateway", "client", "protocol"]),
-    ("adapters", &["observer", "history", "client", "fuzz-net"]),
-    ("gateway", &["client", "protocol"]),
-    ("history", &["load"]),
+    ("server", &["node", "gateway", "client", "protocol", "text"]),
+    ("adapters", &["observer", "history", "client", "fuzz-net", "text"]),
+    ("gateway", &["client", "protocol", "text"]),
+    ("history", &["load", "text"]),
     ("load", &[]),
     ("node", &["membership", "topology", "storage", "merkle", "consensus", "protocol", "safety"]),
     ("topology", &["membership", "consensus", "merkle", "safety"]),
@@ -34,9 +45,10 @@ const CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("membership", &[]),
     ("merkle", &[]),
     ("fuzz-net", &[]),
-    ("client", &["membership", "protocol"]),
-    ("protocol", &["consensus", "membership", "topology"]),
+    ("client", &["membership", "protocol", "text"]),
+    ("protocol", &["consensus", "membership", "topology", "text"]),
     ("safety", &[]),
+    ("text", &[]),
 ];
 
 /// The crate that every crate may use as a dev-dependency, so that its tests can act as clients.
@@ -90,7 +102,7 @@ fn crate_dependencies_match_the_architecture() {
 const STUDY_CRATES: [&str; 6] = ["adapters", "fuzz-net", "history", "lab", "observer", "sim"];
 
 /// Returns the path and the code of each source file below `folder`, without the tests.
-fn sources(folder: &str) -> Vec<(String, String)> {
+pub(crate) fn sources(folder: &str) -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let paths = files(&root.join(folder)).into_iter();
     let paths = paths.map(|path| path.strip_prefix(root).unwrap().to_str().unwrap().to_owned());

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use chinwag_protocol::{EndpointKind, TlsIdentity};
+use chinwag_text::input;
 use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -65,7 +66,7 @@ impl ClientIdentity {
 }
 
 fn parse_file<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(path: &Path) -> io::Result<T> {
-    std::fs::read_to_string(path)?.parse().map_err(io::Error::other)
+    input::CREDENTIAL.read_text(path)?.parse().map_err(io::Error::other)
 }
 
 /// The host names of a cluster, and the client's files. The addresses and the files may change while the client

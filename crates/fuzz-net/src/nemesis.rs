@@ -206,6 +206,25 @@ impl RingChangeSettings {
 }
 
 impl Nemesis {
+    /// The maximum expected number of faults in a run. All faults are drawn before the run begins.
+    pub(crate) const FAULTS_MAX: u32 = 100_000;
+
+    /// Returns the sum of the rates of all kinds of fault, in episodes per minute.
+    pub(crate) fn per_minute(&self) -> f64 {
+        let rates = [
+            self.links,
+            self.partition,
+            self.block,
+            self.pause,
+            self.crash.as_ref().map(|crash| crash.rate(1)),
+            self.disk.as_ref().map(DiskFaultSettings::rate),
+            self.clock_skew.as_ref().map(ClockSkewSettings::rate),
+            self.clock_jump.as_ref().map(ClockJumpSettings::rate),
+            self.ring.map(RingChangeSettings::rate),
+        ];
+        rates.into_iter().flatten().map(|rate| rate.per_minute).sum()
+    }
+
     /// Returns true if the nemesis names no kind of fault. A rate of zero is allowed, as the control of a sweep.
     pub(crate) fn is_idle(&self) -> bool {
         let Self {

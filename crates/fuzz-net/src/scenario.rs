@@ -226,6 +226,9 @@ pub struct ScenarioPhase<'a> {
 }
 
 impl Scenario {
+    /// The maximum duration of a scenario: 30 days.
+    pub const DURATION_MAX: Duration = Duration::from_hours(30 * 24);
+
     /// Parses and validates a scenario in TOML.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
+use chinwag_text::input;
 use csv::{ByteRecord, Position, Reader, ReaderBuilder, Terminator};
 
 use crate::history::OperationKind;
@@ -15,7 +16,7 @@ const TIME_UNITS: [(&str, u64); 4] = [("", 1_000_000_000), ("_ms", 1_000_000), (
 /// field are ignored.
 #[derive(Debug)]
 pub struct CsvRows<R> {
-    reader: Reader<io::Chain<R, &'static [u8]>>,
+    reader: Reader<io::Take<io::Chain<R, &'static [u8]>>>,
     row: ByteRecord,
     line: u64,
 }
@@ -37,26 +38,36 @@ impl<R: Read> CsvRows<R> {
             .has_headers(false)
             .flexible(true)
             .terminator(Terminator::Any(b'\n'))
-            .from_reader(source.chain(&b"\n"[..]));
+            .from_reader(source.chain(&b"\n"[..]).take(0));
         Self { reader, row: ByteRecord::new(), line: 0 }
     }
 
     /// Moves to the next row. Returns false at the end of the file.
     ///
     /// # Errors
-    /// If the source cannot be read, or a quoted field does not end on its line.
+    /// If the source cannot be read, a quoted field does not end on its line, or the row exceeds [`input::CSV_ROW`].
     pub fn advance(&mut self) -> Result<bool, ImportError> {
-        while self.reader.read_byte_record(&mut self.row).map_err(io::Error::from)? {
-            if self.row.as_slice().contains(&b'\n') {
+        loop {
+            let start = self.reader.position().byte();
+            self.reader.get_mut().set_limit(input::CSV_ROW.bytes() + 1);
+            let has_row = self.reader.read_byte_record(&mut self.row).map_err(io::Error::from)?;
+            let length = input::CSV_ROW.check(self.reader.position().byte() - start);
+            let is_closed = !self.row.as_slice().contains(&b'\n');
+            if !is_closed || length.is_err() {
                 self.line = self.row.position().map_or(self.line, Position::line);
+            }
+            if !is_closed {
                 return Err(self.error("a quoted field is not closed on its line"));
+            }
+            length.map_err(|error| self.error(error.to_string()))?;
+            if !has_row {
+                return Ok(false);
             }
             self.line = self.reader.position().line() - 1;
             if !self.row.as_slice().trim_ascii().is_empty() {
                 return Ok(true);
             }
         }
-        Ok(false)
     }
 
     /// Returns the line number of the current row, from 1.

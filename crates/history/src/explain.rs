@@ -97,7 +97,7 @@ pub enum NotStaleError {
     #[error("get {0} failed, so it is neither fresh nor stale")]
     Unanswered(u64),
     /// The read saw every write acknowledged before it was sent.
-    #[error("get {0} was not stale: it reflected every previously acknowledged write of key {1}")]
+    #[error("get {} was not stale: it reflected every previously acknowledged write of key {}", .0, chinwag_text::terminal::inline(.1))]
     Fresh(u64, String),
     /// The keys are counters.
     #[error(

@@ -8,6 +8,8 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read as _};
 
+use chinwag_text::{shell, terminal};
+
 use crate::compact::CompactHistory;
 use crate::history::{
     ConsistencyLevel, DataModel, History, Operation, OperationKind, OperationOutcome, RecordedDot,
@@ -30,8 +32,8 @@ use events::{EventPairer, JepsenEvent};
 use file_format::FileFormat;
 use serde::{Deserialize, Serialize};
 
-/// The maximum size of an imported file, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 30;
+/// The number of bytes that are read before the format is detected.
+const HEAD_BYTES: u64 = 64 << 10;
 
 /// An error while importing a history.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +59,7 @@ pub enum ImportError {
         /// The unsupported workload or operation.
         what: String,
     },
-    /// The file is not in a supported format, is too large, contains transactions, or does not fit the given
+    /// The file is not in a supported format, contains transactions, or does not fit the given
     /// initial value.
     #[error("{message}")]
     Format {
@@ -128,10 +130,12 @@ impl FileInterpretation {
     #[must_use]
     pub fn hint(&self) -> Option<String> {
         let value = self.suspected_initial.as_ref()?;
-        let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte));
-        let argument = if is_plain { value.clone() } else { format!("'{value}'") };
+        // The command line would take a separate word such as `-a` for a flag.
+        let separator = if value.starts_with('-') { '=' } else { ' ' };
         Some(format!(
-            "every read of an unwritten value returned {value}. If registers start with that value, use --initial {argument}"
+            "every read of an unwritten value returned {}. If registers start with that value, use --initial{separator}{}",
+            terminal::inline(value),
+            shell::quote(value)
         ))
     }
 }
@@ -224,41 +228,33 @@ pub fn read(source: impl BufRead) -> Result<ImportedHistory, ImportError> {
 }
 
 /// Reads another tool's history whose registers hold `initial` before their first write. The value is given
-/// in EDN, such as `0` or `"a"`.
+/// in EDN, such as `0` or `"a"`. The caller limits the size of `source`.
 ///
 /// # Errors
 /// Returns the first [`ImportError`] encountered. This is [`ImportError::Format`] if `initial` is not valid
 /// EDN, or if it is given for a history without registers.
 pub fn read_with_initial(
-    source: impl BufRead,
+    mut source: impl BufRead,
     initial: Option<&str>,
 ) -> Result<ImportedHistory, ImportError> {
-    let mut bytes = Vec::new();
-    source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     let initial = initial.map(initial::parse).transpose()?.flatten();
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(ImportError::format("the file exceeds the limit of 1 GiB for imported histories"));
-    }
-    let format = FileFormat::detect(&bytes)?;
-    let text = || str::from_utf8(&bytes).map_err(|_no_text| ImportError::format(file_format::UNKNOWN));
+    let mut head = Vec::new();
+    source.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+    let format = FileFormat::detect(&head)?;
+    let source = head.as_slice().chain(source);
     let mut events = EventPairer::default();
     match format {
         FileFormat::Edn => {
-            edn::read(text()?, |line, event| events.push(JepsenEvent::from_edn(line, &event)?))?
+            edn::read(&load(source)?, |line, event| events.push(JepsenEvent::from_edn(line, &event)?))?
         }
-        FileFormat::Columns => columns::read(text()?, |event| events.push(event))?,
-        FileFormat::Json => json::read(text()?, |line, object| {
+        FileFormat::Columns => columns::read(source, |event| events.push(event))?,
+        FileFormat::Json => json::read(&load(source)?, |line, object| {
             events.push(JepsenEvent::from_edn(line, &json::event_to_edn(&object))?)
         })?,
-        FileFormat::Csv => {
-            // CSV values have no types, so `"a"` and `a` are the same initial value.
-            let initial =
-                initial.map(|value| if let Edn::Text(text) = value { Edn::Symbol(text) } else { value });
-            return initial::apply(csv::read(&bytes)?, initial.as_ref());
-        }
+        FileFormat::Csv => return initial::apply_untyped(csv::read(source)?, initial),
         FileFormat::Etcd => {
             let mut reports = etcd::EtcdImporter::default();
-            json::read(text()?, |line, object| reports.push(line, object))?;
+            json::read(&load(source)?, |line, object| reports.push(line, object))?;
             return initial::apply(reports.finish(), initial.as_ref());
         }
     }
@@ -276,6 +272,13 @@ pub fn read_with_initial(
         ..FileInterpretation::default()
     };
     initial::apply(calls::import_calls(paired, interpretation)?, initial.as_ref())
+}
+
+/// Loads a history whose events may span lines.
+fn load(mut source: impl io::Read) -> Result<String, ImportError> {
+    let mut bytes = Vec::new();
+    source.read_to_end(&mut bytes)?;
+    String::from_utf8(bytes).map_err(|_no_text| ImportError::format(file_format::UNKNOWN))
 }
 
 impl ImportedHistory {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::iter::once;
 
+use chinwag_text::terminal;
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width};
 
@@ -25,7 +26,8 @@ const GAP: u16 = 2;
 /// Formats a table with a left-aligned first column, and right-aligned other columns.
 pub fn aligned(lines: &[(String, Vec<String>)]) -> String {
     let mut table = Table::new();
-    table.load_style(NOTHING).add_rows(lines.iter().map(|(name, cells)| once(name).chain(cells)));
+    let rows = lines.iter().map(|(name, cells)| once(name).chain(cells).map(|cell| terminal::inline(cell)));
+    table.load_style(NOTHING).add_rows(rows);
     let widths = table.column_max_content_widths().into_iter().skip(1).map(|width| width.max(COLUMN_MIN));
     let mut columns = table.column_iter_mut();
     if let Some(names) = columns.next() {

@@ -29,6 +29,7 @@ use chinwag_observer::measures::{ResultTable, SeedSamples};
 use chinwag_observer::spec::ExperimentSpec;
 use chinwag_observer::summary::Phase;
 use chinwag_sim::{SimCluster, virtual_time_runtime};
+use chinwag_text::input;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -297,7 +298,10 @@ struct Pipes<'a> {
 
 impl Pipes<'_> {
     fn read<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
-        self.input.lines().next().map(|line| Ok(serde_json::from_str(&line?)?)).transpose()
+        input::PIPED_COMMAND
+            .read_line(&mut *self.input)?
+            .map(|line| Ok(serde_json::from_str(&line)?))
+            .transpose()
     }
 
     /// Reports that `cluster` has started, for a scenario that lasts `duration`.

@@ -110,14 +110,13 @@ impl Challenge {
     /// # Errors
     /// Returns the first line that is invalid, is not allowed, or changes the set-up.
     pub fn solution(&self, source: &str) -> Result<Script, ScriptError> {
-        let mut lines = ScriptLine::split(source);
-        let mut commands = lines.iter().filter(|line| line.is_command()).peekable();
+        let mut commands = ScriptLine::split(source).filter(ScriptLine::is_command).peekable();
         let mut last_setup_line = 0;
         if commands.peek().is_some_and(|first| first.words()[0] == "cluster") {
             for (expected, line) in self.script.commands().zip(commands.by_ref()) {
                 if line.words() != expected.words() {
                     return Err(changed_setup(
-                        line,
+                        &line,
                         format!("the challenge has `{}` here", expected.text.trim()),
                     ));
                 }
@@ -125,10 +124,10 @@ impl Challenge {
             }
         }
         if let Some(line) = commands.find(|line| line.words()[0] == "cluster") {
-            return Err(changed_setup(line, "a solution must use the challenge's cluster".to_owned()));
+            return Err(changed_setup(&line, "a solution must use the challenge's cluster".to_owned()));
         }
-        lines.retain(|line| line.number > last_setup_line);
-        Script::from_lines([self.script.lines(), &lines, &ScriptLine::split("judge")].concat())
+        let lines = ScriptLine::split(source).filter(|line| line.number > last_setup_line);
+        Script::from_lines(self.script.lines().iter().cloned().chain(lines).chain(ScriptLine::split("judge")))
     }
 }
 

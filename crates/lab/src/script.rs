@@ -33,17 +33,18 @@ pub struct ScriptError {
 }
 
 impl ScriptLine {
-    pub(crate) fn split(source: &str) -> Vec<Self> {
-        let mut lines: Vec<Self> = Vec::new();
-        for (number, text) in (1..).zip(source.trim_start_matches('\u{feff}').lines()) {
-            match text.trim().strip_prefix('>').zip(lines.last_mut()) {
-                Some((output, command)) => {
-                    command.recorded_output.extend([output.strip_prefix(' ').unwrap_or(output), "\n"])
-                }
-                None => lines.push(Self { number, text: text.to_owned(), recorded_output: String::new() }),
+    /// Splits a script on demand, so that a file of another kind is rejected at its first line.
+    pub(crate) fn split(source: &str) -> impl Iterator<Item = Self> {
+        let mut lines = (1..).zip(source.trim_start_matches('\u{feff}').lines()).peekable();
+        std::iter::from_fn(move || {
+            let (number, text) = lines.next()?;
+            let mut recorded_output = String::new();
+            while let Some(output) = lines.peek().and_then(|&(_, text)| text.trim().strip_prefix('>')) {
+                recorded_output.extend([output.strip_prefix(' ').unwrap_or(output), "\n"]);
+                lines.next();
             }
-        }
-        lines
+            Some(Self { number, text: text.to_owned(), recorded_output })
+        })
     }
 
     /// Returns true unless the line is blank, is a comment, or has an unclosed quotation.
@@ -65,13 +66,15 @@ impl Script {
         Self::from_lines(ScriptLine::split(source))
     }
 
-    pub(crate) fn from_lines(lines: Vec<ScriptLine>) -> Result<Self, ScriptError> {
+    pub(crate) fn from_lines(source: impl IntoIterator<Item = ScriptLine>) -> Result<Self, ScriptError> {
         let mut parser = Parser::default();
         let mut expectations = 0;
-        for line in &lines {
+        let mut lines = Vec::new();
+        for line in source {
             let statement =
                 parser.parse(&line.text).map_err(|error| ScriptError { line: line.clone(), error })?;
             expectations += usize::from(matches!(statement, Some(Statement::Expect(_))));
+            lines.push(line);
         }
         Ok(Self { lines, expectations })
     }

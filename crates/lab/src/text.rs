@@ -6,6 +6,7 @@ use std::time::Duration;
 use chinwag_client::typed::TypedValue;
 pub(crate) use chinwag_history::text::counted;
 use chinwag_node::storage::Content;
+use chinwag_text::terminal;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 
@@ -14,12 +15,13 @@ const PROSE_WIDTH: usize = 80;
 
 pub(crate) const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// Returns `word` as it is written in a command: in double quotes if it has spaces or special characters.
+/// Returns `word` as it is written in a command: in double quotes if it has spaces or special characters. A line
+/// feed, which only other clients can write, is shown as `\n`.
 pub fn quote(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_.,:/+@%!?{}".contains(c)) {
         return word.to_owned();
     }
-    format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\""))
+    format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
 }
 
 /// Wraps `prose` to 80 columns, and begins each line with `indent`. The result ends with a newline.
@@ -79,7 +81,10 @@ pub(crate) fn typed_value(value: &TypedValue) -> String {
 /// Aligns `rows` in columns. The result does not end with a newline.
 pub(crate) fn table(rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_style(NOTHING).add_rows(rows);
+    table.load_style(NOTHING);
+    for row in rows {
+        table.add_row(row.iter().map(|cell| terminal::inline(cell)));
+    }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use chinwag_history::metrics::LatencyDistribution;
+use chinwag_text::spreadsheet::cell;
 
 use crate::measures::{Figure, ResultRow, ResultTable};
 use crate::summary::RunSummary;
@@ -34,11 +35,12 @@ pub(crate) fn long_table<'a>(
     const ALL: &str = "all";
     let mut table = csv::WriterBuilder::new().has_headers(false).from_writer(Vec::new());
     let header = ["configuration"].into_iter().chain(settings.iter().map(String::as_str)).chain(COLUMNS);
-    table.write_record(header).expect(INFALLIBLE);
+    table.write_record(header.map(|name| cell(name).into_owned())).expect(INFALLIBLE);
     for (configuration, results) in configurations {
+        let configuration = Vec::from_iter(configuration.iter().map(|text| cell(text)));
         for ResultRow { seed, phase, measure, figure } in results.rows() {
             let seed = seed.map_or_else(|| Some(ALL.to_owned()), |it| it.seed.map(|seed| seed.to_string()));
-            let phase = phase.map_or_else(|| ALL.to_owned(), |phase| phase.label());
+            let phase = phase.map_or_else(|| ALL.to_owned(), |phase| cell(&phase.label()).into_owned());
             let Figure { value, count, uncertain, n, low, high, is_lower_bound } = figure;
             let row =
                 (&configuration, seed, phase, measure, value, low, high, count, uncertain, n, is_lower_bound);

@@ -5,6 +5,7 @@ use chinwag_history::invariants::bounds_only_note;
 use chinwag_history::statistics::PairedDifference;
 use chinwag_history::text::{UNCERTAIN_NOTE, aligned, milliseconds, percent};
 use chinwag_node::membership;
+use chinwag_text::terminal;
 
 use crate::conditions::{describe_ideal_network, describe_runs, describe_workload};
 use crate::measures::{Measure, ResultTable, SeedResults};
@@ -264,7 +265,9 @@ fn verdicts(runs: &[RunSummary]) -> String {
             }),
         ];
         let remarks = run.results.caveats().chain(remarks.into_iter().flatten());
-        lines.extend(remarks.map(|remark| format!("{}: {remark}", run.treatment)));
+        lines.extend(
+            remarks.map(|remark| terminal::inline(&format!("{}: {remark}", run.treatment)).into_owned()),
+        );
     }
     lines.extend(fault_notes(runs));
     lines.extend(runs.first().and_then(|run| run.load.writes_stopped).map(|stop| format!("Note: {stop}")));

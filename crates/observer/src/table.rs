@@ -11,6 +11,7 @@ use chinwag_history::text::{
     WITHIN_RUN_NOTE, aligned, count_range, decimal, interval, milliseconds, percent, threshold_interval,
     threshold_time,
 };
+use chinwag_text::terminal;
 
 use crate::overview::has_probes;
 use crate::regions::RegionTable;
@@ -121,7 +122,11 @@ pub fn table(summary: &RunSummary) -> String {
         count => format!("INVARIANT VIOLATIONS: {count}\n"),
     });
     for violation in summary.violations.iter().take(MAX_VIOLATIONS_SHOWN) {
-        text.push_str(&format!("  {}: {}\n", violation.key, violation.description));
+        text.push_str(&format!(
+            "  {}: {}\n",
+            terminal::inline(&violation.key),
+            terminal::inline(&violation.description)
+        ));
     }
     text.push_str(&summary.predictions.summary_table());
     for line in load(&summary.load) {

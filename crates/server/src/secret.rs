@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use chinwag_client::{ClusterSecret, SecretError};
 use chinwag_protocol::secret::RotationPhase;
+use chinwag_text::input;
 
 /// The cluster secret could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -97,7 +98,8 @@ impl ReloadableSecret {
 
 /// Reads the cluster secret in the file `path`.
 pub fn read_secret(path: &Path) -> Result<ClusterSecret, SecretFileError> {
-    let text = std::fs::read(path)
+    let text = input::CREDENTIAL
+        .read(path)
         .map_err(|source| SecretFileError::Read { path: path.display().to_string(), source })?;
     // Invalid UTF-8 fails to parse like any other invalid secret.
     String::from_utf8_lossy(&text)

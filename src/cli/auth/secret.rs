@@ -10,6 +10,7 @@ use chinwag_client::{ClusterSecret, SetupError};
 use chinwag_protocol::secret::RotationPhase;
 use chinwag_protocol::tls::authorities_pem;
 use chinwag_server::{SecretFileError, read_secret};
+use chinwag_text::shell;
 
 use crate::cli::failure::{CliError, Diagnostic, Exit, RandomnessError};
 use crate::cli::output;
@@ -157,9 +158,10 @@ pub(crate) fn read(path: &Path) -> Result<ClusterSecret, SecretFileError> {
 
 pub(crate) fn warn_if_world_readable(path: &Path) {
     if path.is_file() && File::open(path).is_ok_and(|file| others_can_read(&file)) {
-        let path = path.display();
         output::print_stderr(&format!(
-            "warning: {path} is readable by all users\nhint: run `chmod 600 {path}`"
+            "warning: {} is readable by all users\nhint: run `chmod 600 {}`",
+            path.display(),
+            shell::quote(path)
         ));
     }
 }

@@ -49,7 +49,7 @@ const OVERLOAD_RETRIES: u32 = 100;
   chinwag cluster bench --rate 5000 --reads 0.9")]
 pub(crate) struct BenchCommand {
     /// Duration of the measurement; Ctrl-C stops early and prints the results so far
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "10s")]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10s")]
     duration: Duration,
 
     /// Number of connections to each node, shared by all clients
@@ -83,7 +83,7 @@ struct BenchLoad {
     /// its client is still waiting for an earlier response. Without a rate, the load is closed-loop: each
     /// client sends its next operation when the previous one completes. A slow cluster then receives less
     /// load, so the results understate its latency.
-    #[arg(long, value_name = "OPS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "OPS", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
 
     /// Number of clients; without --rate, each has one request in flight
@@ -95,7 +95,7 @@ struct BenchLoad {
     reads: f64,
 
     /// Number of keys; each operation chooses one uniformly at random
-    #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000_000))]
     #[arg(hide_short_help = true)]
     records: u32,
 
@@ -103,6 +103,15 @@ struct BenchLoad {
     #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=2 << 20))]
     #[arg(hide_short_help = true)]
     value_bytes: u32,
+}
+
+/// Parses the duration of a benchmark, which is at most 30 days.
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if duration > Duration::from_hours(30 * 24) {
+        return Err("the duration exceeds the limit of 30days".to_owned());
+    }
+    Ok(duration)
 }
 
 impl BenchLoad {

@@ -5,6 +5,7 @@ use bytesize::ByteSize;
 use chinwag_client::admin::{ClusterStatus, MemberMove, NodeStatus, RebalancePlan, RingChange, ZoneReplicas};
 use chinwag_client::wire::MemberState;
 use chinwag_client::{Client, RequestError};
+use chinwag_text::shell;
 
 use super::status;
 use crate::cli::connection::{ConnectionArgs, OutputArgs};
@@ -138,11 +139,13 @@ impl Diagnostic for ReplacementError {
             Self::NewIsMember { old, new } => format!(
                 "start a new node with `--join manual`, and name that node. If {new} is the new node and has \
                  already joined, run `chinwag cluster decommission {old}`, or `chinwag cluster remove {old}` if \
-                 {old} is lost"
+                 {old} is lost",
+                old = shell::quote(old)
             ),
             Self::OldIsNotMember { new, .. } => format!(
                 "`chinwag cluster status` lists the members. To add {new} without replacing a node, run \
-                 `chinwag cluster join {new}`"
+                 `chinwag cluster join {new}`",
+                new = shell::quote(new)
             ),
         })
     }

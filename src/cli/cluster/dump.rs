@@ -1,7 +1,5 @@
 //! `chinwag cluster dump`: prints all data that one node stores locally, page by page.
 
-use std::io::{self, BufWriter, Write};
-
 use chinwag_client::wire::{DumpEntry, WireDot};
 use chinwag_client::{Client, RequestError};
 
@@ -9,7 +7,7 @@ use crate::cli::connection::{ConnectionArgs, OutputArgs};
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output::stored_key::{StoredKeyDocument, VersionDocument};
 use crate::cli::output::text::{self, readable};
-use crate::cli::output::{StdoutError, json_line};
+use crate::cli::output::{self, json_line};
 use crate::cli::request::read_failed;
 
 /// Print all data stored on one node
@@ -39,18 +37,16 @@ impl DumpCommand {
 }
 
 async fn print_all(client: &Client, as_json: bool) -> Result<(), CliError> {
-    let mut out = BufWriter::new(io::stdout());
     let mut after = None;
     loop {
         let page = client.admin().dump(after.clone()).await.map_err(read_failed)?;
         if !as_json && after.is_none() {
-            out.write_all(HEADINGS.as_bytes()).map_err(StdoutError)?;
+            output::print_chunk(HEADINGS)?;
         }
-        for entry in page.entries {
-            let text = if as_json { json_line(&StoredKeyDocument::from(entry)) } else { render(&entry) };
-            out.write_all(text.as_bytes()).map_err(StdoutError)?;
-        }
-        out.flush().map_err(StdoutError)?;
+        let format = |entry: DumpEntry| {
+            if as_json { json_line(&StoredKeyDocument::from(entry)) } else { render(&entry) }
+        };
+        output::print_chunk(&String::from_iter(page.entries.into_iter().map(format)))?;
         if page.next.is_none() {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! `--session FILE`: a session that persists across commands.
 
 use std::fs::{File, TryLockError};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use chinwag_client::{
     Apply, Client, Context, Get, Guarantees, Put, RegisterChange, RequestError, Session, SessionTokenError,
     VersionedValue,
 };
-use chinwag_protocol::session::TOKEN_BYTES_MAX;
+use chinwag_text::input;
 
 use crate::cli::failure::{Diagnostic, Exit};
 use crate::cli::output;
@@ -83,7 +83,6 @@ impl SessionArgs {
         let Some(path) = &self.session else {
             return Ok((Requester { client, session: None }, SessionFile(None)));
         };
-        let mut text = Vec::new();
         let file = File::options()
             .read(true)
             .write(true)
@@ -99,10 +98,10 @@ impl SessionArgs {
                     ));
                 }
                 file.lock()?;
-                (&file).take(2 * TOKEN_BYTES_MAX as u64).read_to_end(&mut text)?;
-                Ok(file)
+                let text = input::CREDENTIAL.sized(&file, file.metadata()?.len())?.into_bytes()?;
+                Ok((file, text))
             });
-        let file = file.map_err(|error| SessionFileError::Open(path.clone(), error))?;
+        let (file, text) = file.map_err(|error| SessionFileError::Open(path.clone(), error))?;
         let session = match String::from_utf8_lossy(&text).lines().next() {
             None => client.session(self.guarantee.unwrap_or(Guarantees::CAUSAL)),
             Some(token) => client

@@ -1,13 +1,16 @@
 //! `chinwag put` and `chinwag delete`: write a version of a key, and print the resulting causal context.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use chinwag_client::typed::Expiry;
 use chinwag_client::{Context, ErrorCode, OperationId, PutResult, RegisterError};
 use chinwag_gateway::documents::WriteDocument;
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
+use chinwag_text::input::InputLimit;
+use chinwag_text::shell;
 
 use super::delete_prefix::PrefixDelete;
 use super::register;
@@ -139,8 +142,8 @@ enum WriteCommandError {
     /// A delete was given no context. Nothing was changed.
     #[error("deleting a key in a siblings bucket requires a causal context")]
     ContextMissing {
-        /// The key, formatted for the `chinwag get` command in the hint.
-        key: String,
+        /// The key, for the `chinwag get` command in the hint.
+        key: Bytes,
     },
     /// A context was given in an `lww` or `register` bucket. Nothing was changed.
     #[error("the bucket does not keep siblings, so it accepts no causal context")]
@@ -148,9 +151,6 @@ enum WriteCommandError {
     /// The value could not be read. Nothing was sent.
     #[error("cannot read the value from standard input: {0}")]
     Input(#[source] io::Error),
-    /// The value exceeds the maximum size of a request. Nothing was sent.
-    #[error("the value on standard input is larger than {0} bytes")]
-    InputTooLong(usize),
     /// The write succeeded, but its result could not be printed.
     #[error("the write succeeded, but its result cannot be printed: {0}")]
     PrintFailed(#[source] io::Error),
@@ -164,10 +164,12 @@ impl Diagnostic for WriteCommandError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::ContextMissing { key } => Some(format!(
-                "run `chinwag get {key}` in the same bucket, and pass the printed context with --context"
+                "run `chinwag get {}{}` in the same bucket, and pass the printed context with --context",
+                if key.starts_with(b"-") { "-- " } else { "" },
+                shell::quote(OsStr::from_bytes(key))
             )),
             Self::ContextUnsupported => Some("omit --context".to_owned()),
-            Self::Input(_) | Self::InputTooLong(_) | Self::PrintFailed(_) => None,
+            Self::Input(_) | Self::PrintFailed(_) => None,
         }
     }
 }
@@ -251,9 +253,7 @@ impl WriteArgs {
             Err(RegisterError::NotApplied(error))
                 if error.code() == ErrorCode::WrongKind && self.operation.is_none() =>
             {
-                return Err(
-                    WriteCommandError::ContextMissing { key: text::readable(&key).into_owned() }.into()
-                );
+                return Err(WriteCommandError::ContextMissing { key: key.clone() }.into());
             }
             Ok(_) => session_file.save(&requester)?,
             Err(_) => {}
@@ -269,13 +269,8 @@ pub(crate) fn value_of(argument: OsString) -> Result<Bytes, CliError> {
 
 /// Reads all of `input`. Fails if it is larger than a request can carry.
 fn read_value(input: impl Read) -> Result<Bytes, WriteCommandError> {
-    let mut value = Vec::new();
-    let limit = u64::try_from(MESSAGE_BYTES_MAX).unwrap_or(u64::MAX);
-    input.take(limit.saturating_add(1)).read_to_end(&mut value).map_err(WriteCommandError::Input)?;
-    if value.len() > MESSAGE_BYTES_MAX {
-        return Err(WriteCommandError::InputTooLong(MESSAGE_BYTES_MAX));
-    }
-    Ok(value.into())
+    let limit = InputLimit::new("a value", MESSAGE_BYTES_MAX as u64, "split the value over several keys");
+    Ok(limit.stream(input).into_bytes().map_err(WriteCommandError::Input)?.into())
 }
 
 fn print_result(key: &Bytes, put_result: &PutResult, format: &OutputArgs) -> Result<Exit, CliError> {
@@ -289,7 +284,7 @@ fn print_result(key: &Bytes, put_result: &PutResult, format: &OutputArgs) -> Res
 
 /// Prints the result of a write that succeeded.
 pub(crate) fn print_write_result(text: &str) -> Result<Exit, CliError> {
-    output::try_print(text.as_bytes()).map_err(WriteCommandError::PrintFailed)?;
+    output::try_print(text).map_err(WriteCommandError::PrintFailed)?;
     Ok(Exit::Success)
 }
 
@@ -332,6 +327,6 @@ mod tests {
     fn oversized_input_is_rejected() {
         let largest = vec![b'x'; MESSAGE_BYTES_MAX];
         assert_eq!(read_value(largest.as_slice()).unwrap().len(), MESSAGE_BYTES_MAX);
-        assert_matches!(read_value(largest.chain(&b"y"[..])), Err(WriteCommandError::InputTooLong(_)));
+        assert_matches!(read_value(largest.chain(&b"y"[..])), Err(WriteCommandError::Input(_)));
     }
 }

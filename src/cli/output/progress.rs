@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use chinwag_text::terminal;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::cli::output;
@@ -34,7 +35,7 @@ impl ProgressReporter {
     /// Updates the number of units done and the status message.
     pub(crate) fn show(&self, done: u64, text: &str) {
         self.bar.set_position(done);
-        self.bar.set_message(text.to_owned());
+        self.bar.set_message(terminal::inline(text).into_owned());
         if self.bar.is_hidden() && Instant::now() >= self.next_line.get() {
             self.next_line.set(Instant::now() + self.bar.elapsed().min(LINE_INTERVAL_MAX));
             output::print_stderr(text);

@@ -1,5 +1,6 @@
 //! Formats plain text in aligned columns. Performs no I/O.
 
+use chinwag_text::terminal;
 pub(crate) use comfy_table::CellAlignment as Align;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
@@ -26,13 +27,15 @@ fn render(aligns: &[Align], rows: &[Vec<String>]) -> String {
     // left-aligned last column, which needs no padding and is appended to the finished lines.
     let padded = aligns.strip_suffix(&[Align::Left]).unwrap_or(aligns);
     let mut table = Table::new();
-    table.load_style(NOTHING).add_rows(rows.iter().map(|row| row.iter().take(padded.len())));
+    table
+        .load_style(NOTHING)
+        .add_rows(rows.iter().map(|row| row.iter().take(padded.len()).map(|cell| terminal::inline(cell))));
     for (column, &align) in table.column_iter_mut().zip(padded) {
         column.set_padding((0, GAP)).set_cell_alignment(align);
     }
     let mut text = String::new();
     for (mut line, row) in table.lines().zip(rows) {
-        line.extend(row.get(padded.len()).map(String::as_str));
+        line.extend(row.get(padded.len()).map(|cell| terminal::inline(cell)));
         text.push_str(line.trim_end());
         text.push('\n');
     }
@@ -48,6 +51,11 @@ mod tests {
         let rows = [["a".to_owned(), "1200".to_owned()], ["größe".to_owned(), "7".to_owned()]];
         let text = table(&[("name", Align::Left), ("count", Align::Right)], &rows.map(Vec::from));
         assert_eq!(text, "name   count\na       1200\ngröße      7\n");
+    }
+
+    #[test]
+    fn cell_cannot_forge_a_row() {
+        assert_eq!(fields(&[("a\nb", "c\nd".to_owned())]), "a\\nb  c\\nd\n");
     }
 
     #[test]

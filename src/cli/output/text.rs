@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use chinwag_client::wire::WireDot;
 use chinwag_gateway::documents::format_dot;
+use chinwag_text::terminal;
 
 /// Formats bytes for a terminal. Plain text is unchanged; anything else is quoted and escaped, so that a
 /// stored value can neither control the terminal nor be mistaken for a missing value.
@@ -18,13 +19,7 @@ pub(crate) fn readable(bytes: &[u8]) -> Cow<'_, str> {
 
 fn is_plain(text: &str) -> bool {
     let looks_quoted = text.starts_with('"') || text.starts_with("b\"");
-    !text.is_empty() && text.trim() == text && !looks_quoted && !text.chars().any(affects_terminal)
-}
-
-fn affects_terminal(c: char) -> bool {
-    // Besides control characters, match the bidirectional formatting marks (Unicode Standard Annex #9) and
-    // the line and paragraph separators.
-    c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    !text.is_empty() && text.trim() == text && !looks_quoted && !text.chars().any(terminal::is_control)
 }
 
 /// Formats a count with a noun whose plural ends in "s": `1 key`, `2 keys`.

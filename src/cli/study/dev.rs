@@ -9,6 +9,7 @@ use chinwag_gateway::Origin;
 use chinwag_lab::{DevCluster, DevController, DevDescription, DevError, DevSettings, serve_application};
 use chinwag_node::runtime::{SystemClock, resident_bytes};
 use chinwag_observer::spec::ExperimentSpec;
+use chinwag_text::shell;
 use rustix::fs::{FileType, fstat};
 use rustix::process::getpgrp;
 use rustix::termios::{OptionalActions, tcgetattr, tcgetpgrp, tcsetattr};
@@ -166,9 +167,7 @@ fn describe(description: &DevDescription) -> String {
         .nodes
         .iter()
         .map(|(name, node)| vec![name.clone(), node.http.clone(), node.redis.clone()]);
-    let variables = description.env.iter().map(|(name, value)| {
-        format!("{name}={}", shlex::try_quote(value).unwrap_or_else(|_nul| value.into()))
-    });
+    let variables = description.env.iter().map(|(name, value)| format!("{name}={}", shell::quote(value)));
     format!(
         "{}\n\
          Inject faults at the prompt, where `help` lists the commands, or over HTTP:\n  \

@@ -6,12 +6,13 @@ mod check;
 mod prompt;
 mod web;
 
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use chinwag_lab::{
     Challenge, CommandOutput, LESSONS, LabGuide, Lesson, Script, ScriptError, ScriptLine, ScriptProblem,
 };
+use chinwag_text::input;
 
 use self::prompt::LabPrompt;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -20,8 +21,6 @@ use crate::cli::study::report_path::report_path;
 
 /// The path that stands for standard input.
 const STDIN: &str = "-";
-/// The maximum size of a script.
-const SCRIPT_BYTES_MAX: u64 = 64 << 20;
 
 /// Script, break and watch a simulated cluster, or take a lesson or a challenge
 ///
@@ -233,15 +232,10 @@ fn emit(printed: &CommandOutput) -> Result<(), CliError> {
 }
 
 fn read_script(path: &Path) -> Result<String, LabError> {
-    let read = |source: &mut dyn io::Read| {
-        let mut limited = source.take(SCRIPT_BYTES_MAX);
-        let text = io::read_to_string(&mut limited)?;
-        if limited.limit() == 0 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(text) }
-    };
     let text = if path == STDIN {
-        read(&mut io::stdin())
+        input::SCRIPT.stream(io::stdin()).into_text()
     } else {
-        std::fs::File::open(path).and_then(|mut file| read(&mut file))
+        input::SCRIPT.read_text(path)
     };
     text.map_err(|error| LabError::Read(path.to_owned(), error))
 }

@@ -1,8 +1,8 @@
 //! The files with which a client verifies a running store, and identifies itself.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use chinwag_text::input;
 use serde::Serialize;
 
 use crate::error::ExternalStoreError;
@@ -36,7 +36,7 @@ impl StoreTls {
 
 /// Reads a file, and checks that the file has a PEM section.
 pub(super) fn read_pem(path: &Path) -> Result<Vec<u8>, ExternalStoreError> {
-    let text = fs::read_to_string(path).map_err(|error| invalid_file(path, error))?;
+    let text = input::CREDENTIAL.read_text(path).map_err(|error| invalid_file(path, error))?;
     if !text.contains("-----BEGIN ") {
         return Err(invalid_file(path, "the file is not in PEM format"));
     }

@@ -32,6 +32,12 @@ pub enum ScenarioProblem {
     /// The scenario's duration is zero.
     #[error("the duration must be longer than 0s")]
     NoDuration,
+    /// The scenario's duration exceeds [`Scenario::DURATION_MAX`](crate::Scenario::DURATION_MAX).
+    #[error("the duration of {} exceeds the limit of {}", human(*.0), human(crate::Scenario::DURATION_MAX))]
+    TooLong(Duration),
+    /// The nemesis would draw more faults than this limit.
+    #[error("the rates of [nemesis] exceed the limit of {0} faults in one run")]
+    TooManyFaults(u32),
     /// A step's time is after the end of the scenario.
     #[error(
         "the step at {} is after the end of the scenario ({})",
@@ -179,6 +185,8 @@ impl ScenarioProblem {
             Self::SeveralActions { .. } => "use one step for each action; steps may have the same time",
             Self::DisabledAction { action } => &format!("write `{action} = true`, or remove the step"),
             Self::DiskFaultAfterEnd { .. } => "shorten the fault, or raise `duration`",
+            Self::TooLong(_) => "set a shorter `duration` (--duration)",
+            Self::TooManyFaults(_) => "lower `per_minute`, or set a shorter `duration` (--duration)",
             Self::DiskInUse { node } => &format!("add an earlier step with `crash = {node:?}`"),
             Self::EmptyGroup => "add nodes to the group, or remove the group",
             Self::DuplicateNode { .. } => "to let a node reach every group, do not list it",

@@ -38,6 +38,9 @@ pub(super) fn read(table: DeTable<'_>, text: &str) -> Result<Scenario, ScenarioE
     if duration.is_zero() {
         return Err(lines.error(wire.duration.span().start, ScenarioProblem::NoDuration));
     }
+    if duration > Scenario::DURATION_MAX {
+        return Err(lines.error(wire.duration.span().start, ScenarioProblem::TooLong(duration)));
+    }
     let nemesis = wire.nemesis.map(|nemesis| validate_nemesis(nemesis, &lines, duration)).transpose()?;
     if let (Some(nemesis), Some(step)) = (&nemesis, wire.step.first()) {
         let problem = ScenarioProblem::NemesisAndSteps { nemesis_line: nemesis.line };
@@ -91,6 +94,9 @@ fn validate_nemesis(
     let quiet = nemesis.quiet;
     if quiet >= duration {
         return Err(lines.error(offset, ScenarioProblem::QuietTooLong { quiet, duration }));
+    }
+    if nemesis.per_minute() * duration.as_secs_f64() / 60.0 > f64::from(Nemesis::FAULTS_MAX) {
+        return Err(lines.error(offset, ScenarioProblem::TooManyFaults(Nemesis::FAULTS_MAX)));
     }
     Ok(nemesis)
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use chinwag_client::TlsEnvironment;
 use chinwag_protocol::tls::earliest_expiry;
+use chinwag_text::input;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::TLS13;
 
@@ -24,9 +25,12 @@ impl Certificate {
     /// Loads a certificate chain and its key from PEM files.
     pub(crate) fn load(chain: &Path, key: &Path) -> Result<Self, BindError> {
         let files = (chain.to_owned(), key.to_owned());
-        let certificates = CertificateDer::pem_file_iter(chain).and_then(Iterator::collect);
+        let read = |path| input::CREDENTIAL.read(path).map_err(pem::Error::Io);
+        let certificates = read(chain).and_then(|text| CertificateDer::pem_slice_iter(&text).collect());
         let certificates: Vec<_> = certificates.map_err(|error| BindError::Pem(chain.to_owned(), error))?;
-        let key = PrivateKeyDer::from_pem_file(key).map_err(|error| BindError::Pem(key.to_owned(), error))?;
+        let key = read(key)
+            .and_then(|text| PrivateKeyDer::from_pem_slice(&text))
+            .map_err(|error| BindError::Pem(key.to_owned(), error))?;
         let config = ServerConfig::builder_with_provider(TlsEnvironment::default().provider)
             .with_protocol_versions(&[&TLS13])?;
         let expires = earliest_expiry(&certificates).as_secs();

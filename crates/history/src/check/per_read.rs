@@ -1,7 +1,8 @@
 //! A table with the staleness of every read, exported as CSV. It holds the raw data behind a check's rates.
 
-use std::borrow::Cow;
 use std::io::{self, Write};
+
+use chinwag_text::spreadsheet;
 
 use super::CheckSettings;
 use crate::compact::CompactHistory;
@@ -68,45 +69,20 @@ impl<'a> ReadTable<'a> {
         })
     }
 
-    /// Writes the table as CSV with a header row.
+    /// Writes the table as CSV with a header row. Keys are escaped with [`spreadsheet::cell`].
     ///
     /// # Errors
     /// Returns the sink's I/O error. The table may have been written in part.
     pub fn write_csv(&self, sink: impl Write) -> io::Result<()> {
-        let mut out = io::BufWriter::new(sink);
-        writeln!(out, "id,sent_ms,level,key,stale,writes_missed,age_ms")?;
+        let mut out = csv::Writer::from_writer(sink);
+        out.write_record(["id", "sent_ms", "level", "key", "stale", "writes_missed", "age_ms"])?;
         fn text(value: Option<impl ToString>) -> String {
             value.map_or_else(String::new, |value| value.to_string())
         }
         for ReadRow { id, sent_ms, level, key, stale, writes_missed, age_ms } in self.rows() {
-            let sent = text(sent_ms);
-            let level = text(level);
-            let key = csv_field(key);
-            let stale = text(stale);
-            writeln!(out, "{id},{sent},{level},{key},{stale},{},{}", text(writes_missed), text(age_ms))?;
+            let key = spreadsheet::cell(key);
+            out.serialize((id, text(sent_ms), level, key, stale, writes_missed, text(age_ms)))?;
         }
         out.flush()
-    }
-}
-
-/// Quotes a CSV field if it contains a quote, a comma or a line break.
-fn csv_field(text: &str) -> Cow<'_, str> {
-    if text.contains(['"', ',', '\n', '\r']) {
-        Cow::Owned(format!("\"{}\"", text.replace('"', "\"\"")))
-    } else {
-        Cow::Borrowed(text)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::csv_field;
-
-    #[test]
-    fn csv_field_quotes_special_characters() {
-        assert_eq!(
-            [csv_field("k 1"), csv_field("a,b"), csv_field("\"7\"")],
-            ["k 1", "\"a,b\"", "\"\"\"7\"\"\""]
-        );
     }
 }

@@ -3,6 +3,8 @@
 
 use std::fmt::Write as _;
 
+use chinwag_text::terminal;
+
 use super::anomaly::AnomalyReport;
 use super::metric::CheckMetric;
 use super::reads::LevelReport;
@@ -101,7 +103,7 @@ pub fn render(report: &CheckReport) -> String {
 
 fn write_line(out: &mut String, label: &str, text: &str) {
     // Writing to a string cannot fail.
-    writeln!(out, "{label:<LABEL_WIDTH$} {text}").ok();
+    writeln!(out, "{label:<LABEL_WIDTH$} {}", terminal::inline(text)).ok();
 }
 
 fn render_level(out: &mut String, level: &LevelReport, missing: MissingInformation) {
@@ -265,7 +267,7 @@ fn render_anomalies(out: &mut String, anomalies: &AnomalyReport) {
         for anomaly in listed.iter().take(SHOWN_MAX) {
             // The key is empty in a single-key history.
             let key = if anomaly.key.is_empty() { String::new() } else { format!("key {}: ", anomaly.key) };
-            writeln!(out, "  {key}{}", anomaly.description).ok();
+            writeln!(out, "  {}", terminal::inline(&(key + &anomaly.description))).ok();
         }
         if *count > SHOWN_MAX as u64 {
             writeln!(out, "  and {} more", count - SHOWN_MAX as u64).ok();

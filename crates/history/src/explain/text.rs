@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use chinwag_text::terminal::inline;
+
 use super::{DeliveryMechanism, OperationSummary, ReplicaTimeline, StaleReadExplanation, WriteDelivery};
 use crate::metrics::millis;
 use crate::text::milliseconds;
@@ -42,10 +44,11 @@ impl fmt::Display for StaleReadExplanation {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
+        let key = inline(key);
         writeln!(f, "get {} of key {key} was stale: it missed {} {}{more}\n", read.id, write.kind, write.id)?;
-        writeln!(f, "cause:   {}", cause.description)?;
+        writeln!(f, "cause:   {}", inline(&cause.description))?;
         if !cause.arrival.is_empty() {
-            writeln!(f, "         {}", cause.arrival)?;
+            writeln!(f, "         {}", inline(&cause.arrival))?;
         }
         writeln!(f)?;
         for request in [write, read] {
@@ -63,7 +66,7 @@ impl fmt::Display for StaleReadExplanation {
         if !fresh_if.is_empty() {
             writeln!(f, "\nthe read would have been fresh if")?;
         }
-        fresh_if.iter().try_for_each(|change| writeln!(f, "  {change}"))
+        fresh_if.iter().try_for_each(|change| writeln!(f, "  {}", inline(change)))
     }
 }
 
@@ -73,7 +76,11 @@ fn replica_table(replicas: &[ReplicaTimeline], write: &OperationSummary, read: &
         return String::new();
     }
     let rows = replicas.iter().map(|replica| {
-        [replica.name.clone(), describe_delivery(replica, write), describe_response(replica, read)]
+        [
+            inline(&replica.name).into_owned(),
+            describe_delivery(replica, write),
+            describe_response(replica, read),
+        ]
     });
     let head = ["", "received the write", "served the read"].map(str::to_owned);
     let rows: Vec<[String; 3]> = std::iter::once(head).chain(rows).collect();
@@ -89,6 +96,7 @@ impl fmt::Display for OperationSummary {
         let Self { id, kind, level, session, coordinator, sent, done } = self;
         let done = format_duration(done.saturating_sub(*sent));
         let sent = format_time(*sent);
+        let coordinator = inline(coordinator);
         write!(f, "{sent}  {kind} {id} at {level}, client {session}, coordinator {coordinator}, took {done}")
     }
 }
@@ -134,8 +142,8 @@ pub fn format_stale_reads(reads: &[StaleReadExplanation]) -> String {
             explanation.read.id.to_string(),
             explanation.missed.to_string(),
             age,
-            explanation.key.clone(),
-            explanation.cause.description.clone(),
+            inline(&explanation.key).into_owned(),
+            inline(&explanation.cause.description).into_owned(),
         ]
     };
     let head = ["get", "missed", "age", "key", "cause"].map(str::to_owned);

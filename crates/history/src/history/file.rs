@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufWriter, Read as _, Write};
 
+use chinwag_text::input;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
 pub const FORMAT_VERSION: u32 = 3;
 
 /// The maximum line length that a reader accepts, in bytes. Guards against files that are not histories.
-pub const LINE_BYTES_MAX: u64 = 16 << 20;
+pub const LINE_BYTES_MAX: u64 = input::LINE.bytes();
 
 /// One line after the header.
 #[derive(Debug, Clone, PartialEq, Eq)]

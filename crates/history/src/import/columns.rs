@@ -1,20 +1,29 @@
 //! Import of Jepsen events in columns: `history.txt`, and the event lines of `jepsen.log` with any prefix.
 //! Other lines are skipped, because log messages can span several lines.
 
-use super::ImportError;
+use std::io::{BufRead, ErrorKind};
+
+use chinwag_text::input;
+
 use super::edn::{self, Edn};
 use super::events::JepsenEvent;
+use super::{ImportError, file_format};
 
 /// The logger name that precedes an event's columns in a log.
 const LOGGER: &str = "jepsen.util";
 
 /// Parses the text and passes each event to `on_event`.
 pub(super) fn read(
-    text: &str,
+    mut source: impl BufRead,
     mut on_event: impl FnMut(JepsenEvent) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
-    for (line, text) in (1..).zip(text.lines()) {
-        if let Some(event) = parse_event(line, text)? {
+    for line in 1.. {
+        let text = input::LINE.read_line(&mut source).map_err(|error| match error.kind() {
+            ErrorKind::InvalidData => ImportError::format(file_format::UNKNOWN),
+            _ => ImportError::new(line, error.to_string()),
+        })?;
+        let Some(text) = text else { break };
+        if let Some(event) = parse_event(line, text.trim_end_matches(['\r', '\n']))? {
             on_event(event)?;
         }
     }

@@ -1,6 +1,7 @@
 //! Import of a CSV history: a header, and then one operation on a register per row, in any order.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 
 use super::events::TIME_MAX_NS;
 use super::{
@@ -35,8 +36,8 @@ pub(super) fn has_header(head: &[u8]) -> bool {
 }
 
 /// Parses a history. The id of an operation is its line number.
-pub(super) fn read(bytes: &[u8]) -> Result<ImportedHistory, ImportError> {
-    let mut rows = CsvRows::new(bytes);
+pub(super) fn read(source: impl Read) -> Result<ImportedHistory, ImportError> {
+    let mut rows = CsvRows::new(source);
     rows.advance()?;
     let columns = HistoryColumns::from_header(&rows)?;
     let mut clients = BTreeMap::new();
@@ -88,7 +89,7 @@ fn order_calls(calls: &mut [ImportedCall]) -> Result<(), ImportError> {
 }
 
 impl HistoryColumns {
-    fn from_header(header: &CsvRows<&[u8]>) -> Result<Self, ImportError> {
+    fn from_header(header: &CsvRows<impl Read>) -> Result<Self, ImportError> {
         let missing = |name: &str| {
             header.error(format!(
                 "the header has no column {name:?}; a CSV history needs start, end, client, operation, key and value"
@@ -108,7 +109,7 @@ impl HistoryColumns {
         })
     }
 
-    fn call(&self, row: &CsvRows<&[u8]>, process: u32) -> Result<ImportedCall, ImportError> {
+    fn call(&self, row: &CsvRows<impl Read>, process: u32) -> Result<ImportedCall, ImportError> {
         row.require_width(self.width)?;
         let outcome = match self.outcome.map_or(Ok(""), |index| row.text(index))? {
             "" if row.text(self.end.index)?.is_empty() => CallOutcome::Unknown,

@@ -3,6 +3,7 @@
 //! passed to the caller one at a time, so a file is not held in memory twice.
 
 use super::ImportError;
+use chinwag_text::input;
 use std::fmt::{self, Write as _};
 
 /// The maximum nesting depth. Real histories have three or four levels.
@@ -276,9 +277,12 @@ impl EdnReader<'_> {
     /// Parses the forms between an opening bracket and its closing bracket.
     fn delimited(&mut self, open: &str, close: char, depth: usize) -> Result<Vec<Edn>, ImportError> {
         let line = self.line;
+        let available = self.rest.len();
         self.advance(open.len());
         let mut items = Vec::new();
         loop {
+            let length = (available - self.rest.len()) as u64;
+            input::LINE.check(length).map_err(|error| ImportError::new(line, error.to_string()))?;
             if !self.skip_blank(depth)? {
                 return Err(ImportError::new(line, format!("`{open}` is not closed")));
             }

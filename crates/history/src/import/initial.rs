@@ -54,6 +54,22 @@ pub(super) fn apply(
     Ok(imported)
 }
 
+/// Like [`apply`], for a CSV history. CSV values have no types, so `"a"` and `a` are the same initial value.
+pub(super) fn apply_untyped(
+    imported: ImportedHistory,
+    initial: Option<Edn>,
+) -> Result<ImportedHistory, ImportError> {
+    let untyped = |value| if let Edn::Text(text) = value { Edn::Symbol(text) } else { value };
+    let mut imported = apply(imported, initial.map(untyped).as_ref())?;
+    // A value such as `a b` can be given only as an EDN string.
+    if let Some(value) = &mut imported.interpretation.suspected_initial
+        && parse(value).ok().flatten().map(|parsed| untyped(parsed).to_string()).as_ref() != Some(&*value)
+    {
+        *value = Edn::Text(value.clone()).to_string();
+    }
+    Ok(imported)
+}
+
 /// Prepends one write per key. The writes are sequential, come from a separate process, and have the id 0.
 fn prepend_writes(imported: &mut ImportedHistory, value: &Edn) {
     let keys: BTreeSet<EdnText> = imported.calls.iter().map(|call| call.key.clone()).collect();

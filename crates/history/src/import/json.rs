@@ -3,6 +3,7 @@
 
 use super::ImportError;
 use super::edn::Edn;
+use chinwag_text::input;
 use serde_json::Value;
 
 /// Parses a sequence of JSON values, which may be wrapped in one array, and passes each to `on_value` with
@@ -34,8 +35,16 @@ pub(super) fn read(
             is_open = !is_open;
             continue;
         }
-        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<Value>();
-        match values.next() {
+        // A parsed value takes many times the size of its text, so the parser sees no more than one event may have.
+        let visible = rest.floor_char_boundary(usize::try_from(input::LINE.bytes()).unwrap_or(usize::MAX));
+        let mut values = serde_json::Deserializer::from_str(&rest[..visible]).into_iter::<Value>();
+        let value = values.next();
+        if matches!(&value, Some(Err(error)) if error.is_eof()) {
+            input::LINE
+                .check(rest.len() as u64)
+                .map_err(|error| ImportError::new(line, error.to_string()))?;
+        }
+        match value {
             None if is_open => {
                 return Err(ImportError::new(line, "the history's opening `[` is not closed"));
             }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use chinwag_history::text::{decimal, milliseconds, percent_digits};
+use chinwag_text::terminal;
 use comfy_table::{CellAlignment, Table, presets};
 
 use super::{ComparedRun, Comparison, ComparisonGroup, DifferenceVerdict, MetricDifference, display_setting};
@@ -162,7 +163,10 @@ impl fmt::Display for Comparison {
 
 fn table(header: Vec<&str>, rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).add_row(header).add_rows(rows);
+    table.load_style(presets::NOTHING).add_row(header.into_iter().map(terminal::inline));
+    for row in rows {
+        table.add_row(row.iter().map(|cell| terminal::inline(cell)));
+    }
     table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     table.trim_fmt()
 }

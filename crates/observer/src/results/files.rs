@@ -1,10 +1,11 @@
 //! Atomic, checksummed result files, and the identity of the build that wrote them.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use chinwag_text::input;
 use serde::Serialize;
 use tempfile::NamedTempFile;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
@@ -110,9 +111,13 @@ pub(crate) fn write_checksummed(path: &Path, value: &impl Serialize) -> Result<(
 
 /// Returns the JSON text of a file that [`write_checksummed`] wrote.
 pub(crate) fn read_checksummed(path: &Path) -> Result<String, ResultFileError> {
-    let bytes = fs::read(path).map_err(|source| ResultFileError::Read { path: path.to_owned(), source })?;
-    match String::from_utf8_lossy(&bytes).split_once('\n') {
-        Some((checksum, json)) if checksum == fingerprint(json) => Ok(json.to_owned()),
-        _ => Err(ResultFileError::Corrupt(path.to_owned())),
-    }
+    let read_error = |source| ResultFileError::Read { path: path.to_owned(), source };
+    let corrupt = || ResultFileError::Corrupt(path.to_owned());
+    let mut file = input::RESULTS.open(path).map_err(read_error)?;
+    let mut line = Vec::new();
+    file.by_ref().take(fingerprint("").len() as u64 + 1).read_to_end(&mut line).map_err(read_error)?;
+    let checksum = line.strip_suffix(b"\n").filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    let checksum = checksum.ok_or_else(corrupt)?;
+    let json = String::from_utf8(file.into_bytes().map_err(read_error)?).ok();
+    json.filter(|json| fingerprint(json).as_bytes() == checksum).ok_or_else(corrupt)
 }

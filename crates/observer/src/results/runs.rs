@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use chinwag_text::input;
 use serde::Deserialize;
 
 use crate::formats::from_json;
@@ -98,29 +99,52 @@ pub struct LocatedFile {
 /// [`ReadSummaryError`] if the file cannot be read, is malformed or has another schema version.
 pub fn read_summaries(file: &Path) -> Result<Vec<RunSummary>, ReadSummaryError> {
     let read_error = |source| ReadSummaryError::Read { path: file.display().to_string(), source };
-    parse_summaries(file, fs::File::open(file).map_err(read_error)?)
+    parse_summaries(file, input::RESULTS.open(file).map_err(read_error)?)
 }
 
-/// Like [`read_summaries`], but reads from `input`. `file` names the input in errors.
+/// Like [`read_summaries`], but reads from `source`, whose size the caller limits. `file` names the source in
+/// errors.
 ///
 /// # Errors
 /// See [`read_summaries`].
-pub fn parse_summaries(file: &Path, input: impl io::Read) -> Result<Vec<RunSummary>, ReadSummaryError> {
+pub fn parse_summaries(file: &Path, source: impl io::Read) -> Result<Vec<RunSummary>, ReadSummaryError> {
     #[derive(Deserialize)]
     struct Header {
         schema_version: u32,
     }
 
     let path = file.display().to_string();
-    let text =
-        io::read_to_string(input).map_err(|source| ReadSummaryError::Read { path: path.clone(), source })?;
-    let malformed = |source| ReadSummaryError::Malformed { path: path.clone(), source };
-    // The version comes first, because other versions have other fields.
-    let Header { schema_version: version } = serde_json::from_str(&text).map_err(malformed)?;
+    let to_error = |source: serde_json::Error| {
+        if source.is_io() {
+            ReadSummaryError::Read { path: path.clone(), source: source.into() }
+        } else {
+            ReadSummaryError::Malformed { path: path.clone(), source }
+        }
+    };
+    // The version comes first, because other versions have other fields. The version is parsed while the file is read, so
+    // a file of another kind is rejected at its first error.
+    let mut recorder = RecordingReader { source, bytes: Vec::new() };
+    let Header { schema_version: version } =
+        serde_json::from_reader(io::BufReader::new(&mut recorder)).map_err(to_error)?;
     if !(OLDEST_SCHEMA_VERSION..=SCHEMA_VERSION).contains(&version) {
         return Err(ReadSummaryError::Version { path, version });
     }
-    from_json(&text).map_err(malformed)
+    from_json(&String::from_utf8_lossy(&recorder.bytes)).map_err(to_error)
+}
+
+/// A reader that keeps a copy of the bytes that pass through it.
+struct RecordingReader<R> {
+    source: R,
+    bytes: Vec<u8>,
+}
+
+impl<R: io::Read> io::Read for RecordingReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.source.read(buffer)?;
+        self.bytes.try_reserve(length)?;
+        self.bytes.extend_from_slice(&buffer[..length]);
+        Ok(length)
+    }
 }
 
 /// Finds `file` at `location`.
@@ -155,7 +179,8 @@ pub fn locate(location: &Path, file: RunFile) -> Result<LocatedFile, LocateRunEr
 /// Returns the treatments that a summary of any schema version lists, because the histories of an older run
 /// remain readable.
 fn treatment_names(summary: &Path) -> Option<Vec<String>> {
-    let summary: serde_json::Value = serde_json::from_slice(&fs::read(summary).ok()?).ok()?;
+    let file = io::BufReader::new(input::RESULTS.open(summary).ok()?);
+    let summary: serde_json::Value = serde_json::from_reader(file).ok()?;
     summary["treatments"].as_array()?.iter().map(|run| Some(run["treatment"].as_str()?.to_owned())).collect()
 }
 

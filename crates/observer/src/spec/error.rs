@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use chinwag_fuzz_net::ScenarioProblem;
+use chinwag_fuzz_net::{Scenario, ScenarioProblem};
 use chinwag_history::history::ConsistencyLevel;
 
 use super::RegionProblem;
@@ -177,6 +177,12 @@ pub enum SpecProblem {
     /// A sweep has more combinations than this limit.
     #[error("the sweep has more than {0} combinations")]
     TooManyCombinations(usize),
+    /// A wait of the workload is longer than any run.
+    #[error("the time exceeds the limit of {}", humantime::format_duration(Scenario::DURATION_MAX))]
+    WaitTooLong,
+    /// The rate and the duration give more requests than this limit.
+    #[error("the rate and the duration exceed the limit of {0} requests in one run")]
+    TooManyRequests(u32),
 }
 
 impl SpecProblem {
@@ -213,6 +219,7 @@ impl SpecProblem {
             Self::NotModelled { .. } => "change the experiment, or measure the real store with --store",
             Self::SweptStrictness(_) => "add --strict, so that only the swept mechanism changes",
             Self::NotForExternalStores | Self::NotForTcp(_) => "remove the setting, or run without --store",
+            Self::TooManyRequests(_) => "lower `rate` (--rate) or `duration` (--duration)",
             Self::TooManyCombinations(_) => "remove some values",
             _ => return None,
         };

@@ -2,6 +2,7 @@
 //! `docs/how-to/like.md` describes the format.
 
 use chinwag_fuzz_net::{DiskDurability, StepKind};
+use chinwag_text::input;
 use serde::Deserialize;
 use serde::de::IntoDeserializer as _;
 use serde::de::value::Error as ValueError;
@@ -66,7 +67,7 @@ impl StoreModel {
         }
         let path = document.file_path(LIKE)?;
         let error = |reason: String| document.error(LIKE, SpecProblem::Model { path: path.clone(), reason });
-        let text = std::fs::read_to_string(&path).map_err(|cause| error(cause.to_string()))?;
+        let text = input::SETTINGS.read_text(&path).map_err(|cause| error(cause.to_string()))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let model = Self::parse(name, &text).map_err(error)?;
         // An absolute path stays valid when the spec is saved to another directory.

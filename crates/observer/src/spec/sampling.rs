@@ -20,6 +20,9 @@ pub(super) const DEFAULT_MAX_SEEDS: u64 = 1000;
 pub(super) const MAX_SEEDS_LIMIT: i64 = 100_000;
 
 /// The keys of `[sweep]` that are not swept settings.
+/// The maximum number of seeds in a range.
+const RANGE_SEEDS_MAX: u64 = 100_000_000;
+
 const KEYS: [&str; 3] = ["seeds", "precision", "max_seeds"];
 
 /// One or more consecutive seeds.
@@ -50,7 +53,7 @@ impl SeedRange {
         self.first
     }
 
-    /// Returns the number of seeds, or `u64::MAX` if there are more.
+    /// Returns the number of seeds.
     #[must_use]
     pub fn count(self) -> u64 {
         (self.last - self.first).saturating_add(1)
@@ -69,6 +72,9 @@ impl FromStr for SeedRange {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (first, last) = text.split_once("..=").or_else(|| text.split_once("..")).unwrap_or(("1", text));
         match (first.parse(), last.parse()) {
+            (Ok(first), Ok(last)) if u64::saturating_sub(last, first) >= RANGE_SEEDS_MAX => {
+                Err(ParseSettingError::new(text, format!("at most {RANGE_SEEDS_MAX} seeds")))
+            }
             (Ok(first), Ok(last)) if first <= last => Ok(Self { first, last }),
             _ => {
                 Err(ParseSettingError::new(text, "a number of seeds such as 20, or a range such as 101..120"))

@@ -14,6 +14,8 @@ use crate::workload::ValueSize;
 
 /// The largest value size, 1 MiB, that nodes accept together with the rest of the request.
 const VALUE_BYTES_MAX: u32 = 1 << 20;
+/// The maximum of a [`TimeOrOff`]: 10 years.
+const TIME_MAX: Duration = Duration::from_hours(10 * 366 * 24);
 
 /// The text is not a valid value of its setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +40,7 @@ impl FromStr for TimeOrOff {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match humantime::parse_duration(text) {
+            Ok(time) if time > TIME_MAX => Err(ParseSettingError::new(text, "`off`, or at most 10years")),
             Ok(time) if !time.is_zero() => Ok(Self(Some(time))),
             _ if text == "off" => Ok(Self(None)),
             _ => Err(ParseSettingError::new(text, "`off`, or a positive time such as 5s")),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chinwag_client::Guarantees;
+use chinwag_fuzz_net::Scenario;
 use chinwag_history::history::Region;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -28,6 +29,8 @@ const KEY_PREFIX: &str = "key";
 const CANDIDATE_KEYS: u32 = 4096;
 /// The customary skew parameter of the Zipf distribution.
 const ZIPF_THETA: f64 = 0.99;
+/// The maximum number of requests that the rate and the duration of a run may give.
+const REQUESTS_MAX: u32 = 1_000_000_000;
 
 /// The requests that clients send.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -328,6 +331,7 @@ impl WorkloadSpec {
         seed: u64,
     ) -> Result<(Vec<String>, Workload), InvalidSetting> {
         self.check(shape)?;
+        self.check_size(duration)?;
         let (keys, base) = if let Some(replay) = &self.replay {
             replay
                 .workload(duration, seed)
@@ -384,6 +388,20 @@ impl WorkloadSpec {
             SpecProblem::Workload(error).at(path)
         })?;
         Ok((keys, workload))
+    }
+
+    /// Checks the limits of the waits, and of the number of requests in a run of `duration`.
+    fn check_size(&self, duration: Duration) -> Result<(), InvalidSetting> {
+        for (path, wait) in [("workload.think", self.think), ("workload.probe_until", self.probe_until)] {
+            if wait > Scenario::DURATION_MAX {
+                return Err(SpecProblem::WaitTooLong.at(path));
+            }
+        }
+        let has_rate = self.trace.is_none() && self.arrivals != Arrivals::Closed;
+        if has_rate && self.rate * duration.as_secs_f64() > f64::from(REQUESTS_MAX) {
+            return Err(SpecProblem::TooManyRequests(REQUESTS_MAX).at("workload.rate"));
+        }
+        Ok(())
     }
 
     fn has_inserts(&self) -> bool {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use chinwag_text::input;
 use toml::de::DeValue;
 use toml::{Spanned, Table, Value};
 
@@ -56,7 +57,7 @@ pub(super) fn load(document: &mut Document<'_>) -> Result<Option<YcsbSettings>, 
     let Some(value) = document.get(WORKLOAD).cloned() else { return Ok(None) };
     let Err(no_mix) = document.deserialize::<OperationMix>(&value) else { return Ok(None) };
     let path = document.file_path(WORKLOAD)?;
-    let bytes = std::fs::read(&path).map_err(|error| {
+    let bytes = input::SETTINGS.read(&path).map_err(|error| {
         let message = format!("{}, or a YCSB workload file ({}: {error})", no_mix.problem, path.display());
         document.error(WORKLOAD, SpecProblem::Malformed(message))
     })?;

@@ -22,6 +22,9 @@ mod reader;
 
 use reader::{TraceReader, TraceRow};
 
+/// The maximum number of distinct keys in a trace, and of distinct clients.
+const NAMES_MAX: usize = 10_000_000;
+
 /// A validated trace file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TraceFile {
@@ -64,7 +67,8 @@ impl TraceFile {
     /// Reads and validates every row of the file at `path`.
     ///
     /// # Errors
-    /// If the file cannot be read, is not a regular file, has no rows, or has an invalid row.
+    /// If the file cannot be read, is not a regular file, has no rows, has an invalid row, or exceeds a
+    /// limit.
     pub fn open(path: &Path) -> Result<Self, TraceError> {
         let mut trace = Self {
             path: path.to_owned(),
@@ -89,6 +93,10 @@ impl TraceFile {
             if let Some(client) = row.client {
                 let next = self.clients.len();
                 self.clients.entry(client).or_insert(next);
+            }
+            if self.keys.len().max(self.clients.len()) > NAMES_MAX {
+                let message = format!("the trace exceeds the limit of {NAMES_MAX} distinct keys or clients");
+                return Err(ImportError::format(message).with_hint("keep only the rows that the run replays"));
             }
             if reader.has_whole_seconds() {
                 *self.rows_by_second.entry(row.at).or_default() += 1;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use chinwag_text::shell;
 use serde::{Deserialize, Serialize};
 
 use super::{AccessLevel, Fingerprint, Grant, TokenVerifier, is_valid_name};
@@ -142,9 +143,10 @@ impl PolicyError {
             Self::UnknownRole(_) => "list the roles with `chinwag auth role list`",
             Self::RoleInUse(..) => "revoke the credential first",
             Self::RoleConflict { role, imported, current, .. } => &format!(
-                "run `chinwag auth role set {role} {}`, and repeat the restore. The command changes the \
+                "run `chinwag auth role set {} {}`, and repeat the restore. The command changes the \
                  grants of every credential that has this role. If a credential needs different grants, \
                  replace that credential first",
+                shell::quote(role),
                 shell_words(imported.as_deref().or(current.as_deref()).unwrap_or_default())
             ),
             Self::UnknownCredential(_) => "list the credentials with `chinwag auth credential list`",
@@ -442,10 +444,9 @@ fn built_in_grants(role: &str) -> Option<&'static [Grant]> {
     BUILT_IN_ROLES.iter().find(|(name, _)| *name == role).map(|(_, grants)| grants.as_slice())
 }
 
-/// Formats grants as the arguments of a command. The quotes keep a shell from expanding `*`.
+/// Formats grants as the arguments of a shell command.
 fn shell_words(grants: &[Grant]) -> String {
-    Vec::from_iter(grants.iter().map(|grant| format!("'{}'", grant.to_string().replace('\'', r"'\''"))))
-        .join(" ")
+    Vec::from_iter(grants.iter().map(|grant| shell::quote(grant.to_string()))).join(" ")
 }
 
 fn describe_role(grants: Option<&[Grant]>) -> String {

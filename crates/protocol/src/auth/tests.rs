@@ -134,15 +134,18 @@ fn an_import_never_gives_a_credential_the_grants_of_an_unrelated_role() {
     let wider_role = with_shop_role(&AccessPolicy::default(), &["admin:*"], 20);
     let deleted_role = wider_role.with_change(PolicyChange::DeleteRole("shop".to_owned()), 30).unwrap();
     for (cluster, backup, difference, remedy) in [
-        (&wider_role, &with_credential, "'read:carts' in the backup but grants 'admin:*'", "read:carts"),
-        (&deleted_role, &with_credential, "'read:carts' in the backup but is deleted", "read:carts"),
-        (&with_credential, &wider_role, "'admin:*' in the backup but grants 'read:carts'", "admin:*"),
-        (&with_credential, &deleted_role, "is deleted in the backup but grants 'read:carts'", "read:carts"),
+        (&wider_role, &with_credential, "read:carts in the backup but grants 'admin:*'", "read:carts"),
+        (&deleted_role, &with_credential, "read:carts in the backup but is deleted", "read:carts"),
+        (&with_credential, &wider_role, "'admin:*' in the backup but grants read:carts", "admin:*"),
+        (&with_credential, &deleted_role, "is deleted in the backup but grants read:carts", "read:carts"),
     ] {
         let error = import(cluster, backup, 40).unwrap_err();
         assert!(error.to_string().contains(difference), "{error}");
         assert!(
-            error.hint().unwrap().contains(&format!("`chinwag auth role set shop '{remedy}'`")),
+            error
+                .hint()
+                .unwrap()
+                .contains(&format!("`chinwag auth role set shop {}`", chinwag_text::shell::quote(remedy))),
             "{error}"
         );
         import(&with_shop_role(cluster, &[remedy], 40), backup, 50).expect("the hint resolves the conflict");

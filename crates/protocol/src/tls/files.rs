@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_text::input;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::{self, PemObject};
@@ -79,7 +80,8 @@ impl TlsFiles {
     pub fn read(&self) -> Result<TlsCertificates, TlsError> {
         let authorities = read_certificates(&self.ca)?;
         let chain = read_certificates(&self.cert)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key)
+        let key = read_pem(&self.key)
+            .and_then(|text| PrivateKeyDer::from_pem_slice(&text))
             .map_err(|error| pem_error(&self.key, "unencrypted private key", error))?;
         CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider())
             .map_err(|error| self.explain(error))?;
@@ -145,10 +147,14 @@ impl TlsFiles {
 
 /// Reads at least one certificate from a PEM file.
 pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
+    read_pem(path)
+        .and_then(|text| CertificateDer::pem_slice_iter(&text).collect())
         .and_then(|all: Vec<_>| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) })
         .map_err(|error| pem_error(path, "certificate", error))
+}
+
+fn read_pem(path: &Path) -> Result<Vec<u8>, pem::Error> {
+    input::CREDENTIAL.read(path).map_err(pem::Error::Io)
 }
 
 fn pem_error(path: &Path, expected: &'static str, error: pem::Error) -> TlsError {

@@ -19,6 +19,7 @@ use chinwag_server::kubernetes::{self, KubernetesError, StatefulPod};
 use chinwag_server::{
     AddressResolver, GatewayOptions, PersistedAddresses, ReloadableTls, UnreachableError, check_addresses,
 };
+use chinwag_text::input;
 use serde::Deserialize;
 use std::net::IpAddr;
 use toml::de::{DeTable, Deserializer};
@@ -565,7 +566,8 @@ fn parse_time(flag: &'static str, text: &str) -> Result<Duration, NodeCommandErr
 }
 
 fn read_file(path: &Path) -> Result<String, NodeCommandError> {
-    std::fs::read_to_string(path)
+    input::SETTINGS
+        .read_text(path)
         .map_err(|source| NodeCommandError::ReadFile { path: path.to_owned(), source })
 }
 

@@ -11,12 +11,13 @@ use chinwag_observer::batch::AdviceError;
 use chinwag_observer::measures::Measure;
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, RunFile, locate, read_summaries};
 use chinwag_observer::spec::{ExperimentFile, TimeOrOff};
+use chinwag_text::shell::quote;
 use serde_json::json;
 
 use super::batch::{TrialArgs, print_totals, with_progress};
 use super::file;
 use super::measures::MeasuresArgs;
-use super::settings::{SettingsArgs, quote};
+use super::settings::SettingsArgs;
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Diagnostic, Exit};
 use crate::cli::output;
@@ -233,11 +234,7 @@ impl AdviseCommand {
             settings = settings.with("routing", "first_replica");
         }
         let within = TimeOrOff(Some(self.within));
-        let source = self
-            .experiment
-            .as_ref()
-            .map(|path| format!(" {}", quote(&path.to_string_lossy())))
-            .unwrap_or_default();
+        let source = self.experiment.as_ref().map(|path| format!(" {}", quote(path))).unwrap_or_default();
         let fresh = query.target_percent();
         format!(
             "chinwag experiment advise{source} --fresh {fresh}% --within {within}{} --only {n},{r},{w}",

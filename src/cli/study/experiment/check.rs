@@ -12,6 +12,7 @@ use chinwag_history::compact::CompactHistory;
 use chinwag_history::history::{DataModel, History, HistoryReadError};
 use chinwag_history::import::{self, FileInterpretation, ImportError};
 use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, LocateRunError, RunFile, temp_file_beside};
+use chinwag_text::input;
 use clap::{Args, ValueEnum};
 
 use super::runs::{OTHER_VERSION_HINT, locate};
@@ -142,7 +143,7 @@ impl Diagnostic for CheckError {
 pub(crate) fn read_history(location: &Path) -> Result<History, CheckError> {
     let path = &locate(location, RunFile::History)?;
     let malformed = |source| CheckError::History { path: path.display().to_string(), source };
-    History::read(source::open(path)?).map_err(malformed)
+    History::read(source::open(path, input::HISTORY)?).map_err(malformed)
 }
 
 impl CheckCommand {
@@ -168,7 +169,7 @@ impl CheckCommand {
     fn check_history(&self) -> Result<CheckReport, CheckError> {
         let path = locate(&self.history, RunFile::History)?;
         let name = path.display().to_string();
-        let mut source = source::open(&path)?;
+        let mut source = source::open(&path, input::HISTORY)?;
         let head = source.fill_buf().map_err(|source| CheckError::Read { path: name.clone(), source })?;
         let clock_bound_ns = u64::try_from(self.clock_bound.as_nanos()).unwrap_or(u64::MAX);
         if is_chinwag_history(head) {
@@ -182,6 +183,8 @@ impl CheckCommand {
             self.write_reads(&history, &settings)?;
             return Ok(check(&history, &settings));
         }
+        let limited = source.get_mut().set_limit(input::IMPORTED_HISTORY);
+        limited.map_err(|source| CheckError::Read { path: name.clone(), source })?;
         let imported = import::read_with_initial(source, self.initial.as_deref());
         let log =
             imported.map_err(|source| CheckError::Import { path: name, source })?.widened(clock_bound_ns);

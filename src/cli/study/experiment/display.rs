@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use chinwag_observer::experiment::ExperimentProgress;
+use chinwag_text::terminal;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::live::{LiveView, phase};
@@ -112,12 +113,12 @@ impl ExperimentDisplay {
                     "{}  {:>6} operations  {}",
                     timestamp(),
                     progress.operations,
-                    phase(progress)
+                    terminal::inline(phase(progress))
                 ));
             }
             Self::Lines { phase: last_phase } if *last_phase != phase(progress) => {
                 phase(progress).clone_into(last_phase);
-                output::print_stderr(&format!("{}  {last_phase}", timestamp()));
+                output::print_stderr(&format!("{}  {}", timestamp(), terminal::inline(last_phase)));
             }
             Self::Lines { .. } => {}
             Self::LiveView(view) => view.show(progress),

@@ -13,12 +13,12 @@ use chinwag_adapters::{
     AdapterProgram, BuiltInDriver, BundledAdapter, ExternalStore, ExternalStoreError, ParseStoreUrlError,
     StoreContext, StoreUrl, python_interpreter,
 };
+use chinwag_text::shell;
 use clap::builder::{StringValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
-use super::settings::quote;
 use super::{ExperimentCommandError, data_directory};
 use crate::cli::auth::identity::IdentityArgs;
 use crate::cli::connection::{LiveNodes, client_at, with_port};
@@ -137,8 +137,11 @@ impl ExternalTarget {
         let mut words = shlex::split(command).ok_or(ParseTargetError::InvalidCommand)?;
         let url = words.pop_if(|word| word.contains("://")).map(|word| word.parse()).transpose()?;
         let (program, arguments) = words.split_first().ok_or(ParseTargetError::InvalidCommand)?;
-        let shown: Vec<_> =
-            words.iter().map(|word| quote(word)).chain(url.iter().map(StoreUrl::to_string)).collect();
+        let shown: Vec<_> = words
+            .iter()
+            .map(|word| shell::quote_for_shlex(word))
+            .chain(url.iter().map(StoreUrl::to_string))
+            .collect();
         let kind = TargetKind::Exec { program: program.clone(), arguments: arguments.to_vec() };
         Ok(Self { kind, url, label: format!("{EXEC_PREFIX}{}", shown.join(" ")) })
     }

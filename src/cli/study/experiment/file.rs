@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use chinwag_observer::spec::ExperimentFile;
+use chinwag_text::input;
 
 use crate::cli::failure::{CliError, Diagnostic};
 
@@ -67,7 +68,8 @@ impl Diagnostic for ReadExperimentError {
 pub(crate) fn load(path_or_name: &Path) -> Result<ExperimentFile, CliError> {
     let text = match built_in().find(|(name, _)| Path::new(name) == path_or_name) {
         Some((_, text)) if !path_or_name.is_file() => text.to_owned(),
-        _ => std::fs::read_to_string(path_or_name)
+        _ => input::SETTINGS
+            .read_text(path_or_name)
             .map_err(|source| ReadExperimentError { path: path_or_name.to_owned(), source })?,
     };
     Ok(ExperimentFile::parse(path_or_name, text)?)

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use chinwag_history::text::fixed_percent;
 use chinwag_observer::experiment::{ExperimentProgress, LevelStats};
+use chinwag_text::terminal;
 use console::{Term, measure_text_width, truncate_str};
 
 use crate::cli::output;
@@ -96,7 +97,8 @@ impl LiveView {
         let rows = self.drawn_widths.iter().map(|drawn| drawn.div_ceil(width.max(1)).max(1)).sum::<usize>();
         self.term.clear_last_lines(rows.min(height.saturating_sub(1)))?;
         let lines = lines.iter().take(height.saturating_sub(1));
-        let lines: Vec<_> = lines.map(|line| truncate_str(line, width, "…")).collect();
+        let lines: Vec<_> =
+            lines.map(|line| truncate_str(&terminal::inline(line), width, "…").into_owned()).collect();
         for line in &lines {
             self.term.write_line(line)?;
         }

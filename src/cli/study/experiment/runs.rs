@@ -7,6 +7,7 @@ use chinwag_observer::results::{
     parse_summaries,
 };
 use chinwag_observer::summary::RunSummary;
+use chinwag_text::input;
 
 use super::source::{self, OpenInputError};
 use crate::cli::failure::{CliError, Diagnostic};
@@ -51,7 +52,7 @@ impl Diagnostic for OpenInputError {}
 /// Reads the summary of each treatment of the run at `location`, or from standard input for `-`.
 pub(crate) fn read_summaries(location: &Path) -> Result<Vec<RunSummary>, CliError> {
     let file = locate(location, RunFile::Summary)?;
-    Ok(parse_summaries(&file, source::open(&file)?)?)
+    Ok(parse_summaries(&file, source::open(&file, input::RESULTS)?)?)
 }
 
 /// Calls [`results::locate`], and prints which run and which treatment it chose.

@@ -2,6 +2,7 @@
 //! values, and the file's schema supplies their help texts.
 
 use chinwag_observer::spec::{Override, setting_description};
+use chinwag_text::shell::quote;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use toml::Value;
 
@@ -187,20 +188,13 @@ impl SettingsArgs {
         let assignments = self
             .assignments
             .iter()
-            .map(|(path, text)| format!(" --{SET} {}", quote(&format!("{path}={text}"))));
+            .map(|(path, text)| format!(" --{SET} {}", quote(format!("{path}={text}"))));
         let given = self.given.iter().map(|(flag, text)| match flag.value {
             Implied(_) => format!(" --{}", flag.name),
             Named(_) => format!(" --{} {}", flag.name, quote(text)),
         });
         assignments.chain(given).collect()
     }
-}
-
-/// Quotes `word` for a POSIX shell, if it needs quotes.
-pub(crate) fn quote(word: &str) -> String {
-    let is_plain =
-        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-+=,./:%".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Reads `text` as a TOML value or a number. Any other text is a string, so strings need no quotes.

@@ -3,9 +3,11 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
+use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use chinwag_text::input::{InputLimit, LimitedReader};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// The progress bar appears after reading for this long.
@@ -19,26 +21,32 @@ pub(crate) struct OpenInputError {
     source: io::Error,
 }
 
-/// Opens a file, or standard input for `-`.
-pub(crate) fn open(path: &Path) -> Result<BufReader<Box<dyn Read>>, OpenInputError> {
-    let opened = if path == Path::new("-") {
-        Ok(Box::new(io::stdin()) as Box<dyn Read>)
-    } else {
-        open_with_progress(path)
-    };
-    opened.map(BufReader::new).map_err(|source| OpenInputError { path: path.display().to_string(), source })
+/// Opens a file, or standard input for `-`. Fails if the file is longer than `limit`.
+pub(crate) fn open(
+    path: &Path,
+    limit: InputLimit,
+) -> Result<BufReader<LimitedReader<ProgressReader>>, OpenInputError> {
+    open_with_progress(path, limit)
+        .map(BufReader::new)
+        .map_err(|source| OpenInputError { path: path.display().to_string(), source })
 }
 
-fn open_with_progress(path: &Path) -> io::Result<Box<dyn Read>> {
-    let file = File::open(path)?;
+fn open_with_progress(path: &Path, limit: InputLimit) -> io::Result<LimitedReader<ProgressReader>> {
+    let file = if path == Path::new("-") {
+        io::stdin().as_fd().try_clone_to_owned()?.into()
+    } else {
+        File::open(path)?
+    };
+    let length = file.metadata()?.len();
     let style = ProgressStyle::with_template("{bar:30} {binary_bytes} of {binary_total_bytes} read  {eta}");
     let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
     let bar = ProgressBar::hidden().with_style(style);
-    bar.set_length(file.metadata()?.len());
-    Ok(Box::new(ProgressReader { file, bar, opened_at: Instant::now() }))
+    bar.set_length(length);
+    limit.sized(ProgressReader { file, bar, opened_at: Instant::now() }, length)
 }
 
-struct ProgressReader {
+/// A file that shows how much of it has been read. A pipe has no length, and shows nothing.
+pub(crate) struct ProgressReader {
     file: File,
     bar: ProgressBar,
     opened_at: Instant,
@@ -47,7 +55,7 @@ struct ProgressReader {
 impl Read for ProgressReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = self.file.read(buffer)?;
-        if self.bar.is_hidden() && self.opened_at.elapsed() >= BAR_AFTER {
+        if self.bar.is_hidden() && self.bar.length() > Some(0) && self.opened_at.elapsed() >= BAR_AFTER {
             self.bar.set_draw_target(ProgressDrawTarget::stderr());
         }
         self.bar.inc(len as u64);

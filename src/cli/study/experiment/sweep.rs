@@ -8,11 +8,12 @@ use chinwag_observer::results::{
 };
 use chinwag_observer::spec::{Override, SweepGrid};
 use chinwag_observer::sweep::{SweepRow, SweepSummary};
+use chinwag_text::shell::quote;
 
 use super::batch::{TrialArgs, print_totals, with_progress};
 use super::file;
 use super::measures::MeasuresArgs;
-use super::settings::{SettingsArgs, quote};
+use super::settings::SettingsArgs;
 use crate::cli::connection::OutputArgs;
 use crate::cli::failure::{CliError, Exit};
 use crate::cli::output;
@@ -107,8 +108,9 @@ impl SweepCommand {
 
     /// Returns the command line of the whole sweep, with only the flags that affect its results.
     fn replay_command(&self) -> String {
-        let file = quote(&self.sweep.to_string_lossy());
-        let seeds = self.seeds.as_deref().map(|seeds| format!(" --seeds {seeds}")).unwrap_or_default();
+        let file = quote(&self.sweep);
+        let seeds =
+            self.seeds.as_deref().map(|seeds| format!(" --seeds {}", quote(seeds))).unwrap_or_default();
         format!("chinwag experiment sweep {file}{}{seeds}{}", self.settings.flags(), self.trials.flags())
     }
 }

@@ -8,10 +8,11 @@ use chinwag_observer::batch::{BatchError, BatchRunner};
 use chinwag_observer::experiment::{Experiment, ExperimentResults};
 use chinwag_observer::results::ResultFileError;
 use chinwag_observer::spec::ExperimentSpec;
+use chinwag_text::shell::quote;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::ExperimentCommandError;
-use super::settings::{SettingsArgs, quote};
+use super::settings::SettingsArgs;
 use super::treatments::RunMode;
 use crate::cli::failure::CliError;
 use crate::cli::output;
@@ -36,9 +37,9 @@ fn run_command(mode: RunMode<'_>, file: &Path, seed: u64) -> String {
     let mode_flag = match mode {
         RunMode::Simulated => String::new(),
         RunMode::Live => " --live".to_owned(),
-        RunMode::External(loaded) => format!(" --store {}", quote(&loaded.target.to_string())),
+        RunMode::External(loaded) => format!(" --store {}", quote(loaded.target.to_string())),
     };
-    format!("chinwag experiment run {}{mode_flag} --seed {seed}", quote(&file.to_string_lossy()))
+    format!("chinwag experiment run {}{mode_flag} --seed {seed}", quote(file))
 }
 
 /// Shrinks a failing run: simulates `treatment` with ever fewer faults and less load, and writes the smallest

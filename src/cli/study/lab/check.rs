@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use chinwag_lab::{Challenge, ScriptCheck, ScriptProblem, junit_report};
+use chinwag_text::terminal;
 
 use super::{LabError, STDIN, read_script, source_name, write_file};
 use crate::cli::failure::{CliError, Exit};
@@ -28,7 +29,11 @@ pub(super) fn run(
             _ => ("ERROR", Exit::Failed),
         };
         let name = source_name(&path);
-        let mut text = format!("{verdict:<8}{name}{}\n", if is_updated { " (updated)" } else { "" });
+        let mut text = format!(
+            "{verdict:<8}{}{}\n",
+            terminal::inline(&name),
+            if is_updated { " (updated)" } else { "" }
+        );
         for problem in &check.problems {
             text.extend(problem.to_string().lines().map(|line| format!("  {line}\n")));
         }
@@ -86,7 +91,10 @@ fn find_scripts(paths: &[PathBuf], is_grading: bool) -> Result<Vec<PathBuf>, Cli
             file.iter().skip(path.iter().count()).any(|name| name.as_encoded_bytes().starts_with(b"."))
         };
         for other in others.iter().filter(|file| is_grading && !is_hidden(file)) {
-            output::print(&format!("skipped {} (the name does not end in .lab)\n", other.display()))?;
+            output::print(&format!(
+                "skipped {} (the name does not end in .lab)\n",
+                terminal::inline(&other.to_string_lossy())
+            ))?;
         }
         if found.is_empty() {
             return Err(LabError::NoScripts(path.clone()).into());

@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::Write as _;
 
 use chinwag_lab::{LESSONS, Lab, LabGuide, Lesson, LessonStep, SyntaxError, wrap};
-use console::style;
+use chinwag_text::shell;
+use console::Style;
 
 use super::{LabError, challenge, emit, find_lesson, lesson_list};
 use crate::cli::failure::{CliError, Diagnostic, Exit};
@@ -99,7 +100,7 @@ impl LabPrompt {
         File::create_new(path)
             .and_then(|mut file| file.write_all(self.lab.script().as_bytes()))
             .map_err(|error| LabError::Write(path.into(), error))?;
-        output::print(&format!("wrote {path}; run it with `chinwag lab {path}`\n"))
+        output::print(&format!("wrote {path}; run it with `chinwag lab {}`\n", shell::quote(path)))
     }
 
     fn teach(&mut self, lesson: &Lesson) -> Result<(), CliError> {
@@ -123,7 +124,7 @@ impl LabPrompt {
 
     /// Prints the prose of `steps`, and executes their commands. Returns false if the user has stopped early.
     fn present(&mut self, title: &str, steps: &[LessonStep]) -> Result<bool, CliError> {
-        output::print(&format!("{}\n", style(title).bold()))?;
+        output::print_styled(&format!("{title}\n"), &Style::new().bold())?;
         let mut follows_command = false;
         for step in steps {
             match step {
@@ -131,14 +132,16 @@ impl LabPrompt {
                     output::print(&format!("\n{}", wrap(text, "")))?
                 }
                 LessonStep::Predict(question) => {
-                    output::print(&format!("\n{}", style(wrap(&format!("Predict: {question}"), "")).bold()))?;
+                    let text = wrap(&format!("Predict: {question}"), "");
+                    output::print_styled(&format!("\n{text}"), &Style::new().bold())?;
                     if !self.await_prediction(question)? {
                         return Ok(false);
                     }
                 }
                 LessonStep::Command(line) => {
                     let gap = if follows_command { "" } else { "\n" };
-                    output::print(&format!("{gap}{PROMPT}{}\n", style(line).cyan()))?;
+                    output::print(&format!("{gap}{PROMPT}"))?;
+                    output::print_styled(&format!("{line}\n"), &Style::new().cyan())?;
                     self.execute(line)?;
                 }
             }

@@ -10,6 +10,7 @@ use chinwag_history::history::OperationKind;
 use chinwag_history::import::ImportError;
 use chinwag_node::NodeLimits;
 use chinwag_node::membership::KEY_BYTES_MAX;
+use chinwag_text::input::{self, LimitedReader};
 
 /// The names of operations: chinwag's own, their common synonyms, and the commands of memcached.
 const OPERATIONS: [(OperationKind, &[&str]); 3] = [
@@ -84,7 +85,7 @@ struct TraceColumns {
 }
 
 impl TraceColumns {
-    fn from_header(header: &CsvRows<File>) -> Result<Self, ImportError> {
+    fn from_header(header: &CsvRows<LimitedReader<File>>) -> Result<Self, ImportError> {
         let missing = |name: &str| {
             header.error(format!(
                 "no column {name:?}: a trace is an uncompressed CSV file whose header names the columns \
@@ -108,7 +109,7 @@ impl TraceColumns {
 /// Reads the rows of a trace one at a time.
 #[derive(Debug)]
 pub(super) struct TraceReader {
-    rows: CsvRows<File>,
+    rows: CsvRows<LimitedReader<File>>,
     columns: TraceColumns,
     /// Whether `rows` is at a row that has not been returned yet.
     has_pending_row: bool,
@@ -123,7 +124,7 @@ impl TraceReader {
             return Err(ImportError::format("a trace is read more than once, so it must be a regular file"));
         }
         let empty = || ImportError::format("the trace has no requests");
-        let mut rows = CsvRows::new(File::open(path)?);
+        let mut rows = CsvRows::new(input::TRACE.open(path)?);
         if !rows.advance()? {
             return Err(empty());
         }
