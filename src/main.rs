@@ -9,7 +9,7 @@ use crate::cli::failure::{CliError, Exit};
 use crate::cli::syntax;
 
 fn main() -> ExitCode {
-    let invocation = syntax::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    let invocation = syntax::parse(std::env::args_os()).unwrap_or_else(|error| syntax::exit_with(&error));
     invocation.run().unwrap_or_else(|error| report(&error)).into()
 }
 

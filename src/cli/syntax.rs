@@ -8,6 +8,7 @@ mod tests;
 
 use std::ffi::OsString;
 
+use chinwag_text::{shell, terminal};
 use clap::error::ErrorKind;
 use clap::{FromArgMatches, Subcommand};
 
@@ -59,6 +60,18 @@ pub(crate) fn descendants(parent: &clap::Command) -> Vec<(String, &clap::Command
     commands
 }
 
+/// Prints a usage error or the requested help, and exits.
+pub(crate) fn exit_with(error: &clap::Error) -> ! {
+    // clap repeats an argument unchanged, and a file name that the shell has expanded may come from another person.
+    if error.use_stderr()
+        && std::env::args_os().any(|arg| arg.to_string_lossy().contains(terminal::is_control))
+    {
+        super::output::print_stderr(error.render().to_string().trim_end());
+        std::process::exit(error.exit_code());
+    }
+    error.exit()
+}
+
 /// Turns a help or version request into an unknown-argument error if a value such as `-hidden` caused it.
 ///
 /// clap reads `put key -hidden` as `-h`, so the command would otherwise print help and succeed without
@@ -68,7 +81,8 @@ fn reject_accidental_help(error: clap::Error, args: &[OsString]) -> clap::Error 
     let value = args.find(|arg| arg.len() > 2 && (arg.starts_with("-h") || arg.starts_with("-V")));
     value.map_or(error, |value| {
         let message = format!(
-            "unexpected argument '{value}' found\n\n  tip: to pass '{value}' as a value, use '-- {value}'"
+            "unexpected argument '{value}' found\n\n  tip: to pass '{value}' as a value, use `-- {}`",
+            shell::quote(&*value)
         );
         documented().error(ErrorKind::UnknownArgument, message)
     })

@@ -126,7 +126,8 @@ async fn absurd_magnitudes_are_rejected_with_their_limit() {
         ("experiment run quiet --set replication.anti_entropy=100years", "at most 10years"),
         ("experiment run nemesis --duration 29days", "limit of 100000 faults"),
         ("experiment soak --seeds 100000001", "at most 100000000 seeds"),
-        ("experiment predict --trials 100000001", "100000000"),
+        ("experiment predict --trials 20000000", "10000000"),
+        ("experiment soak --minutes 1e9", "30 days"),
         ("cluster bench --duration 100years", "limit of 30days"),
     ] {
         run(directory.path(), arguments, "").await.assert_failed(2, &[limit]);

@@ -68,7 +68,7 @@ pub(crate) struct PredictCommand {
     w: Option<usize>,
     /// Number of Monte Carlo trials, each with one write and one read
     #[arg(long, default_value_t = 1_000_000, hide_short_help = true)]
-    #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(..=100_000_000))]
+    #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(..=10_000_000))]
     trials: usize,
     /// Random seed for the trials
     #[arg(long, default_value_t = 1, hide_short_help = true)]

@@ -84,13 +84,13 @@ pub(crate) struct SoakCommand {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected a positive number of minutes, such as 10 or 0.5")]
+#[error("expected a positive number of minutes such as 10 or 0.5, and at most 30 days")]
 struct ParseMinutesError;
 
 fn parse_minutes(text: &str) -> Result<Duration, ParseMinutesError> {
     let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0);
     let duration = minutes.and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
-    duration.ok_or(ParseMinutesError)
+    duration.filter(|duration| *duration <= chinwag_fuzz_net::Scenario::DURATION_MAX).ok_or(ParseMinutesError)
 }
 
 #[derive(Debug, thiserror::Error)]
