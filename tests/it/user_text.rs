@@ -92,9 +92,9 @@ async fn oversized_files_are_rejected_with_their_limit() {
         File::create(directory.path().join(name)).unwrap().set_len(bytes).unwrap();
     }
     for (arguments, limit) in [
-        ("experiment run /dev/zero", "8 MiB"),
-        ("experiment run quiet --like huge", "8 MiB"),
-        ("experiment run quiet --workload huge", "8 MiB"),
+        ("experiment run /dev/zero", "2 MiB"),
+        ("experiment run quiet --like huge", "2 MiB"),
+        ("experiment run quiet --workload huge", "2 MiB"),
         ("experiment run quiet --trace huge", "32 GiB"),
         ("experiment run quiet --trace large", "4 MiB"),
         ("experiment check huge", "32 GiB"),
@@ -104,7 +104,7 @@ async fn oversized_files_are_rejected_with_their_limit() {
         ("experiment report large", "1 GiB"),
         ("experiment merge large", "1 GiB"),
         ("lab /dev/zero", "16 MiB"),
-        ("node --config /dev/zero", "8 MiB"),
+        ("node --config /dev/zero", "2 MiB"),
         ("auth secret ca --secret /dev/zero", "4 MiB"),
     ] {
         run(directory.path(), arguments, "").await.assert_failed(2, &[&format!("is limited to {limit}; ")]);

@@ -27,7 +27,6 @@ mod file_format;
 mod initial;
 mod json;
 
-use edn::Edn;
 use events::{EventPairer, JepsenEvent};
 use file_format::FileFormat;
 use serde::{Deserialize, Serialize};

@@ -149,7 +149,7 @@ fn heading(run: &RunSummary) -> String {
         describe_seeds(run),
     ];
     let facts = facts.into_iter().flatten().collect::<Vec<_>>().join(", ");
-    format!("{}: {facts}", run.scenario.as_deref().unwrap_or("Experiment"))
+    format!("{}: {facts}", terminal::inline(run.scenario.as_deref().unwrap_or("Experiment")))
 }
 
 /// States what the freshest treatment costs, compared with the treatment whose median read and write together

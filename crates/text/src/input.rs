@@ -11,8 +11,9 @@ const WRONG_FILE: &str = "check that this is the intended file";
 
 /// A secret, token, certificate, key or session file.
 pub const CREDENTIAL: InputLimit = InputLimit::new("a credential or session file", 4 << 20, WRONG_FILE);
-/// A node's configuration or placement, an experiment, a model of a store, or a YCSB workload.
-pub const SETTINGS: InputLimit = InputLimit::new("a settings or experiment file", 8 << 20, WRONG_FILE);
+/// A node's configuration or list of replicas, an experiment, a model of a store, or a YCSB workload. The limit is low
+/// because parsing TOML takes about 40 times the size of the text.
+pub const SETTINGS: InputLimit = InputLimit::new("a settings or experiment file", 2 << 20, WRONG_FILE);
 /// A script or a challenge of the lab.
 pub const SCRIPT: InputLimit = InputLimit::new("a lab script", 16 << 20, WRONG_FILE);
 /// A summary, a shard file or a cached result.

@@ -387,3 +387,21 @@ proptest! {
         drop(read(format!("{{\"ClientId\": 0, \"Input\": {{\"Type\": \"{value}").as_bytes()));
     }
 }
+
+#[test]
+fn endless_source_of_another_kind_is_rejected_at_its_first_line() {
+    for head in ["", "start,end,client,operation,key,value\n"] {
+        let source = std::io::Read::chain(head.as_bytes(), std::io::repeat(b'x'));
+        let error = read(std::io::BufReader::new(source)).unwrap_err().to_string();
+        assert!(error.starts_with("line ") && error.contains("is limited to"), "{error}");
+    }
+}
+
+#[test]
+fn oversized_event_is_rejected() {
+    let value = "x".repeat(17 << 20);
+    for event in [format!("{{\"value\":\"{value}\"}}"), format!("{{:a [;{value}\n1 2]}}")] {
+        let error = read(event.as_bytes()).unwrap_err().to_string();
+        assert!(error.starts_with("line 1: a line or an event is limited to 16 MiB"), "{error:.100}");
+    }
+}

@@ -80,7 +80,7 @@ impl ComparisonGroup {
                         format!(
                             "{} during \"{}\"",
                             it.measure.label(),
-                            run.summary.results.phases[index].name
+                            terminal::inline(&run.summary.results.phases[index].name)
                         )
                     }
                 }));

@@ -2,6 +2,7 @@
 
 use chinwag_history::statistics::{Proportion, Rate};
 use chinwag_history::text::count_range;
+use chinwag_text::terminal;
 
 use crate::measures::{Figure, Measure, ResultTable};
 use crate::summary::Phase;
@@ -78,7 +79,7 @@ impl<'a> SideBySide<'a> {
     pub(crate) fn fault_notes(&self) -> impl Iterator<Item = String> {
         let faults = self.phases.iter().enumerate().filter(|(_, phase)| phase.has_fault);
         faults.filter_map(|(index, phase)| {
-            let label = phase.label();
+            let label = terminal::inline(&phase.label()).into_owned();
             if self.figures(Measure::Failed, Some(index)).all(|requests| requests.n == 0) {
                 return Some(format!("Note: no request was measured during \"{label}\"."));
             }
