@@ -31,12 +31,6 @@ pub(crate) fn print(text: &str) -> Result<(), CliError> {
     Ok(try_print(text).map_err(StdoutError)?)
 }
 
-/// Prints `text` in a style, if standard output is a terminal. Adds no newline.
-#[cfg(feature = "study")]
-pub(crate) fn print_styled(text: &str, style: &console::Style) -> Result<(), CliError> {
-    print_bytes(style.apply_to(terminal::block(text)).to_string().as_bytes())
-}
-
 /// Prints raw bytes. Ignores a broken pipe.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     Ok(ignore_broken_pipe(write(bytes)).map_err(StdoutError)?)

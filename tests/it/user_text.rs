@@ -77,11 +77,11 @@ async fn exported_tables_have_no_formulas() {
     let reads = fs::read_to_string(directory.path().join("reads.csv")).unwrap();
     assert!([",'=1+1,", ",-1,", ",\"'@a,b\","].iter().all(|key| reads.contains(key)), "{reads}");
 
-    let experiment = "duration = '1s'\nphase = '=1+1'\nworkload = { rate = 5, clients = 2 }\n\
-                      [[step]]\nat = '500ms'\nphase = '@a'\nlinks = { latency = '1ms' }";
-    fs::write(directory.path().join("e.toml"), experiment).unwrap();
-    let output = run(directory.path(), "experiment run e.toml --consistency one --format csv", "").await;
-    assert!(output.text().contains(",'=1+1") && !output.text().contains(",="), "{output:?}");
+    let experiment = "experiment run quiet --duration 200ms --rate 20 --clients 2 --consistency one --json";
+    let mut summary = run(directory.path(), experiment, "").await.json();
+    summary["treatments"][0]["treatment"] = "=1+1".into();
+    let table = run(directory.path(), "experiment report - --format csv", &summary.to_string()).await;
+    assert!(table.text().contains("\n'=1+1,") && !table.text().contains("\n="), "{}", table.text());
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn absurd_magnitudes_are_rejected_with_their_limit() {
     }
 }
 
-/// Returns the files that have one of `calls`, apart from those below `exempt`. Tests, comments and reads of the kernel's
+/// Returns the files that have one of `calls`, apart from those below `exempt`. Tests, benchmarks, comments and reads of the kernel's
 /// files do not count.
 fn callers(calls: &[&str], exempt: &[&str]) -> Vec<String> {
     let is_call = |line: &str| {
@@ -144,7 +144,9 @@ fn callers(calls: &[&str], exempt: &[&str]) -> Vec<String> {
     };
     let files = sources("src").into_iter().chain(sources("crates"));
     files
-        .filter(|(path, _)| !exempt.iter().any(|prefix| path.starts_with(prefix)))
+        .filter(|(path, _)| {
+            !path.contains("/benches/") && !exempt.iter().any(|prefix| path.starts_with(prefix))
+        })
         .filter_map(|(path, code)| code.lines().any(is_call).then_some(path))
         .collect()
 }

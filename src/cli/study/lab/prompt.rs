@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write as _;
 
 use chinwag_lab::{LESSONS, Lab, LabGuide, Lesson, LessonStep, SyntaxError, wrap};
-use chinwag_text::shell;
+use chinwag_text::{shell, terminal};
 use console::Style;
 
 use super::{LabError, challenge, emit, find_lesson, lesson_list};
@@ -124,7 +124,7 @@ impl LabPrompt {
 
     /// Prints the prose of `steps`, and executes their commands. Returns false if the user has stopped early.
     fn present(&mut self, title: &str, steps: &[LessonStep]) -> Result<bool, CliError> {
-        output::print_styled(&format!("{title}\n"), &Style::new().bold())?;
+        print_styled(&format!("{title}\n"), &Style::new().bold())?;
         let mut follows_command = false;
         for step in steps {
             match step {
@@ -133,7 +133,7 @@ impl LabPrompt {
                 }
                 LessonStep::Predict(question) => {
                     let text = wrap(&format!("Predict: {question}"), "");
-                    output::print_styled(&format!("\n{text}"), &Style::new().bold())?;
+                    print_styled(&format!("\n{text}"), &Style::new().bold())?;
                     if !self.await_prediction(question)? {
                         return Ok(false);
                     }
@@ -141,7 +141,7 @@ impl LabPrompt {
                 LessonStep::Command(line) => {
                     let gap = if follows_command { "" } else { "\n" };
                     output::print(&format!("{gap}{PROMPT}"))?;
-                    output::print_styled(&format!("{line}\n"), &Style::new().cyan())?;
+                    print_styled(&format!("{line}\n"), &Style::new().cyan())?;
                     self.execute(line)?;
                 }
             }
@@ -166,4 +166,9 @@ impl LabPrompt {
         }
         Ok(true)
     }
+}
+
+/// Prints `text`, in `style` if standard output is a terminal. [`output::print`] would escape the style's codes.
+fn print_styled(text: &str, style: &Style) -> Result<(), CliError> {
+    output::print_bytes(style.apply_to(terminal::block(text)).to_string().as_bytes())
 }
