@@ -12,7 +12,7 @@ fn main() -> ExitCode {
     if let Err(error) = signals::emulate_default_actions() {
         return report(&SignalError(error).into()).into();
     }
-    let invocation = syntax::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    let invocation = syntax::parse(std::env::args_os()).unwrap_or_else(|error| syntax::exit_with(&error));
     invocation.run().unwrap_or_else(|error| report(&error)).into()
 }
 

@@ -71,5 +71,6 @@ mod sweep;
 mod turnover;
 mod typed_commands;
 mod undo;
+mod user_text;
 mod violations;
 mod zones;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use chinwag_protocol::{EndpointKind, TlsIdentity};
+use chinwag_text::input;
 
 use crate::dns::HostNames;
 use crate::{SetupError, TlsFiles};
@@ -58,7 +59,7 @@ impl ClientIdentity {
 }
 
 fn parse_file<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(path: &Path) -> io::Result<T> {
-    std::fs::read_to_string(path)?.parse().map_err(io::Error::other)
+    input::CREDENTIAL.read_text(path)?.parse().map_err(io::Error::other)
 }
 
 /// The host names of a cluster, and the client's files. The addresses and the files may change while the client

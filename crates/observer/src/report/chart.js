@@ -49,8 +49,10 @@ function draw(plot, { columns, rows, spec }, width, previousView) {
 }
 
 function toCsv({ columns, rows }) {
+  // Keeps a spreadsheet from evaluating a name, as `chinwag_text::spreadsheet::cell` does.
+  const asText = text => (/^\s*[=+\-@＝＋－＠']/.test(text) && !Number.isFinite(Number(text)) ? `'${text}` : text);
   const quote = text => (/[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
-  return [columns, ...rows].map(row => row.map(value => quote(String(value ?? ""))).join(",") + "\n").join("");
+  return [columns, ...rows].map(row => row.map(value => quote(asText(String(value ?? "")))).join(",") + "\n").join("");
 }
 
 // Exported files have plain colors for a white background, because image editors do not support light-dark().
