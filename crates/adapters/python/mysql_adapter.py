@@ -152,10 +152,12 @@ class MySQL(ManagedAdapter, DiscoveringAdapter):
             script = f"""if [ ! -d data ]; then {dialect.initialize}; fi
                 exec "$0" "$@" {dialect.options} --init-file={shlex.quote(str(setup))} --server-id={number} \
                     --bind-address=127.0.0.1 --port={node.port} --socket=socket --max-connections=500 \
-                    --log-bin=binlog --relay-log=relay --relay-log-recovery"""
-            common = ["--no-defaults", f"--datadir={directory}/data", f"--user={directory.owner()}"]
-            common.append(f"--tmpdir={directory}")  # A starting server deletes all temporary tables there.
-            servers.append(Server(["sh", "-ec", script, program, *common], node.port))
+                    --log-bin=binlog --relay-log=relay --relay-log-recovery --user="$(id -un)" """
+            common = ["--no-defaults", f"--datadir={directory}/data"]
+            # A starting server deletes all temporary tables in TMPDIR. With --tmpdir or --user,
+            # mariadb-install-db would split a path at its spaces.
+            command = ["env", f"TMPDIR={directory}", "sh", "-ec", script, program, *common]
+            servers.append(Server(command, node.port))
         return servers
 
     async def open(self, deployment: Deployment) -> str | None:
