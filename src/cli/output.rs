@@ -36,7 +36,7 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     Ok(ignore_broken_pipe(write(bytes)).map_err(StdoutError)?)
 }
 
-/// Like [`print`], but returns the I/O error so that the caller can add context. Ignores a broken pipe,
+/// Like [`print()`], but returns the I/O error so that the caller can add context. Ignores a broken pipe,
 /// as when piped into `head`: the command continues, and its exit code reports its own outcome.
 pub(crate) fn try_print(text: &str) -> io::Result<()> {
     ignore_broken_pipe(write(terminal::block(text).as_bytes()))

@@ -79,7 +79,7 @@ async fn exported_tables_have_no_formulas() {
 
     let experiment = "experiment run quiet --duration 200ms --rate 20 --clients 2 --consistency one --json";
     let mut summary = run(directory.path(), experiment, "").await.json();
-    summary["treatments"][0]["treatment"] = "=1+1".into();
+    summary["treatment"] = "=1+1".into();
     let table = run(directory.path(), "experiment report - --format csv", &summary.to_string()).await;
     assert!(table.text().contains("\n'=1+1,") && !table.text().contains("\n="), "{}", table.text());
 }
