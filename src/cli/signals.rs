@@ -53,19 +53,6 @@ pub(crate) async fn interrupt_signal() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns a flag that the shutdown signals set, for commands that block their thread. From now on, these
-/// signals no longer terminate the process.
-#[cfg(feature = "study")]
-pub(crate) fn shutdown_flag() -> io::Result<Arc<AtomicBool>> {
-    let is_requested = Arc::default();
-    let hangup = (!is_ignored(SignalKind::hangup())).then_some(SIGHUP);
-    for number in [SIGINT, SIGTERM].into_iter().chain(hangup) {
-        flag::register(number, Arc::clone(&is_requested))?;
-        take_over(&[number]);
-    }
-    Ok(is_requested)
-}
-
 /// Waits for the first shutdown signal. Fails if the signal handlers cannot be installed.
 pub(crate) async fn shutdown_signal() -> io::Result<()> {
     ShutdownSignals::new()?.recv().await;

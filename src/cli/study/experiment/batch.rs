@@ -1,14 +1,18 @@
 //! The flags, the progress bar and the hints of the commands that use a [`BatchRunner`].
 
+use std::io;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use chinwag_observer::batch::{BatchError, BatchEvent, BatchRunner, RunCache, RunCounts};
 use chinwag_observer::spec::{Override, Precision};
+use tokio::signal::unix::SignalKind;
 
 use crate::cli::failure::{Diagnostic, SignalError};
 use crate::cli::output::progress::ProgressReporter;
-use crate::cli::signals::shutdown_flag;
+use crate::cli::signals::{is_ignored, take_over};
 use crate::cli::values::positive_count;
 use crate::cli::{output, unoptimized};
 
@@ -126,4 +130,16 @@ pub(crate) fn with_progress<T>(batch: impl FnOnce(&mut dyn FnMut(BatchEvent)) ->
 pub(crate) fn print_totals(runner: &BatchRunner) {
     let RunCounts { simulated, cached } = runner.counts();
     output::print_stderr(&format!("runs: {simulated} simulated, {cached} from the cache"));
+}
+
+/// Returns a flag that the shutdown signals set, for commands that block their thread. From now on, these
+/// signals no longer terminate the process.
+fn shutdown_flag() -> io::Result<Arc<AtomicBool>> {
+    let flag = Arc::default();
+    let hangup = Some(SignalKind::hangup()).filter(|&kind| !is_ignored(kind));
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup) {
+        signal_hook::flag::register(kind.as_raw_value(), Arc::clone(&flag))?;
+        take_over(&[kind.as_raw_value()]);
+    }
+    Ok(flag)
 }
