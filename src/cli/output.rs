@@ -1,14 +1,14 @@
 //! Output helpers: results go to standard output, and diagnostics to standard error.
 //!
 //! All text passes through [`terminal::block`], so that no command can print a control character from a user's data. A
-//! JSON document keeps its value. Only [`print_bytes`] writes data unchanged.
+//! JSON document keeps its value. Only [`print_bytes`] and [`print_document`] write data unchanged.
 
 pub(crate) mod progress;
 pub(crate) mod stored_key;
 pub(crate) mod table;
 pub(crate) mod text;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use chinwag_text::terminal;
 use serde::Serialize;
@@ -29,6 +29,11 @@ impl Diagnostic for StdoutError {
 /// Prints `text` without adding a newline.
 pub(crate) fn print(text: &str) -> Result<(), CliError> {
     Ok(try_print(text).map_err(StdoutError)?)
+}
+
+/// Prints a document whose format has no escape for control characters, such as CSV. Only a terminal gets escapes.
+pub(crate) fn print_document(text: &str) -> Result<(), CliError> {
+    if io::stdout().is_terminal() { print(text) } else { print_bytes(text.as_bytes()) }
 }
 
 /// Prints raw bytes. Ignores a broken pipe.

@@ -182,6 +182,7 @@ async fn only_a_change_to_an_earlier_state_discards_the_later_commands() {
         ("store b", "#transcript > :last-child", "b: cart"),
         ("diagram svg=out.svg", "#transcript > :last-child", "Download out.svg"),
         ("expect hints a 7", "#transcript > :last-child", "expectation failed"),
+        ("deliver a -> b", "#transcript > :last-child", "there is no pending"),
         ("mark", "#error", "only after the last command"),
     ] {
         browser.fill("command", &format!("{command}{ENTER}")).await;

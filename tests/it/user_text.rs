@@ -79,9 +79,9 @@ async fn exported_tables_have_no_formulas() {
 
     let experiment = "experiment run quiet --duration 200ms --rate 20 --clients 2 --consistency one --json";
     let mut summary = run(directory.path(), experiment, "").await.json();
-    summary["treatment"] = "=1+1".into();
+    summary["treatment"] = "=1+1\x1b".into();
     let table = run(directory.path(), "experiment report - --format csv", &summary.to_string()).await;
-    assert!(table.text().contains("\n'=1+1,") && !table.text().contains("\n="), "{}", table.text());
+    assert!(table.text().contains("\n'=1+1\x1b,") && !table.text().contains("\n="), "{}", table.text());
 }
 
 #[tokio::test]
@@ -124,6 +124,7 @@ async fn absurd_magnitudes_are_rejected_with_their_limit() {
         ("experiment run quiet --duration 1day --rate 1000000", "limit of 1000000000 requests"),
         ("experiment run quiet --set workload.probe_until=100years", "limit of 30days"),
         ("experiment run quiet --set replication.anti_entropy=100years", "at most 10years"),
+        ("experiment run quiet --records 1000000 --value-bytes 1048576", "limit of 64 GiB"),
         ("experiment run nemesis --duration 29days", "limit of 100000 faults"),
         ("experiment soak --seeds 100000001", "at most 100000000 seeds"),
         ("experiment predict --trials 20000000", "10000000"),

@@ -31,6 +31,9 @@ pub struct CommandOutput {
     pub unmet_expectation: Option<String>,
     /// Whether the line is a `judge` that has found all goals of the challenge to hold.
     pub is_solved: bool,
+    /// Whether the lab could not carry out the command. A request that fails in the cluster was carried out.
+    #[serde(skip)]
+    pub(crate) is_rejected: bool,
     /// The messages that were sent, delivered or lost during the command, in the order of sending.
     pub messages: Vec<LabMessage>,
     /// The file that the command asks the caller to write.

@@ -141,6 +141,7 @@ impl Simulation {
         let is_judge = matches!(command, Command::Judge);
         if let Err(failure) = Box::pin(self.dispatch(command, line)).await {
             self.report("", Err(failure));
+            self.output.is_rejected = true;
         }
         self.observe().await;
         self.output.messages = self.traffic.lock().log.take_changed();

@@ -60,7 +60,7 @@ pub fn brief_overview(runs: &[RunSummary]) -> String {
 pub fn overview(runs: &[RunSummary]) -> String {
     let heading = runs.first().map(|run| match run.configuration["scenario"]["description"].as_str() {
         None | Some("") => format!("{}\n", heading(run)),
-        Some(description) => format!("{}\n{description}\n", heading(run)),
+        Some(description) => format!("{}\n{}\n", heading(run), terminal::message(description)),
     });
     let mut paragraphs = vec![heading.unwrap_or_default() + &results(runs, Detail::Full)];
     paragraphs.extend(uncertainty_notes(runs).map(|note| format!("{note}\n")));

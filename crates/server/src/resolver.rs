@@ -65,6 +65,10 @@ impl AddressResolver {
         last: Option<LastResolution>,
     ) -> Self {
         let port = advertised.as_ref().and_then(|name| name.rsplit_once(':')?.1.parse().ok());
+        // A local address is of no use if the node now listens on another one.
+        let last_ip = last
+            .and_then(LastResolution::usable_ip)
+            .filter(|&ip| listen.ip().is_unspecified() || ip == listen.ip() || !is_local(ip));
         let mut resolver = Self {
             seeds,
             advertised,
@@ -75,7 +79,7 @@ impl AddressResolver {
             answers: BTreeMap::new(),
             resolved: BTreeMap::new(),
             applied_seeds: None,
-            applied_advertised: last.and_then(LastResolution::usable_ip).zip(port).map(SocketAddr::from),
+            applied_advertised: last_ip.zip(port).map(SocketAddr::from),
         };
         let first_answers = async {
             while resolver.names().any(|name| !resolver.answers.contains_key(name)) {
@@ -257,6 +261,20 @@ mod tests {
         let own = OWN.parse().ok();
         assert_eq!((resolver.advertised(), resolver.seeds()), (own, vec![None, own]));
         assert_eq!(SILENT_LOOKUPS.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restart_on_another_address_waits_for_a_slow_answer() {
+        let slow: Lookup = |_| {
+            Box::pin(async {
+                sleep(2 * STARTUP_WAIT).await;
+                Ok(vec![OWN.parse().unwrap()])
+            })
+        };
+        let (name, listen) = (Some("own:7001".to_owned()), OWN.parse().unwrap());
+        let last = Some(LastResolution::new(Ipv4Addr::LOCALHOST.into()));
+        let resolver = AddressResolver::resolve_with(slow, Vec::new(), name, listen, last).await;
+        assert_eq!(resolver.advertised(), Some(listen));
     }
 
     #[tokio::test(start_paused = true)]

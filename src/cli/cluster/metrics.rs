@@ -36,7 +36,7 @@ impl MetricsCommand {
             let documents: Vec<_> = metrics.iter().map(MetricDocument::from).collect();
             output::print_json(&json!({ "metrics": documents }))?;
         } else {
-            output::print(&prometheus_text(&metrics))?;
+            output::print_document(&prometheus_text(&metrics))?;
         }
         Ok(Exit::Success)
     }

@@ -6,21 +6,29 @@ use std::fmt;
 use chinwag_protocol::typed::{NAMES_MAX, OPERATIONS_MAX};
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// The most items in all lists and objects together. A field of a hash is up to five items: a pair of objects with
-/// base64. An operation has fewer than 16 further items.
-const ITEMS_MAX: usize = 5 * NAMES_MAX + 16 * OPERATIONS_MAX;
+/// The most items in all lists and objects together. A field of a hash may be a pair, which is three items. An operation
+/// has fewer than 16 further items.
+const ITEMS_MAX: usize = 3 * NAMES_MAX + 16 * OPERATIONS_MAX;
+/// The most lists and objects. Each takes the memory of several items.
+const CONTAINERS_MAX: usize = NAMES_MAX + 4 * OPERATIONS_MAX;
 
 /// Fails if `body` is a list of more than `list_max` items, has another list or object of more than [`NAMES_MAX`] items,
 /// or is too large in total.
 pub(crate) fn check(body: &[u8], list_max: usize) -> serde_json::Result<()> {
-    ItemCounter { length_max: list_max, total: &mut 0 }
+    ItemCounter { length_max: list_max, total: &mut Totals::default() }
         .deserialize(&mut serde_json::Deserializer::from_slice(body))
 }
 
 /// Counts the items of one value.
 struct ItemCounter<'a> {
     length_max: usize,
-    total: &'a mut usize,
+    total: &'a mut Totals,
+}
+
+#[derive(Default)]
+struct Totals {
+    items: usize,
+    containers: usize,
 }
 
 impl ItemCounter<'_> {
@@ -29,19 +37,18 @@ impl ItemCounter<'_> {
         self,
         mut next: impl FnMut(ItemCounter<'_>) -> Result<Option<()>, E>,
     ) -> Result<(), E> {
+        let check = |count, limit, noun| match count <= limit {
+            true => Ok(()),
+            false => Err(E::custom(format!("the body exceeds the limit of {limit} {noun}"))),
+        };
+        self.total.containers += 1;
+        check(self.total.containers, CONTAINERS_MAX, "lists and objects")?;
         let mut length = 0;
         while next(ItemCounter { length_max: NAMES_MAX, total: self.total })?.is_some() {
             length += 1;
-            *self.total += 1;
-            if length > self.length_max {
-                return Err(E::custom(format!(
-                    "a list or object exceeds the limit of {} items",
-                    self.length_max
-                )));
-            }
-            if *self.total > ITEMS_MAX {
-                return Err(E::custom(format!("the body exceeds the limit of {ITEMS_MAX} items")));
-            }
+            self.total.items += 1;
+            check(length, self.length_max, "items in a list or object")?;
+            check(self.total.items, ITEMS_MAX, "items")?;
         }
         Ok(())
     }
@@ -90,19 +97,20 @@ mod tests {
 
     #[test]
     fn body_is_refused_at_the_first_item_past_a_limit() {
-        let pairs = list(r#"[{"base64":""},{"base64":""}]"#, NAMES_MAX);
+        let pairs = list(r#"["a","b"]"#, NAMES_MAX);
         for body in [list("null", 10), format!(r#"{{"op":"set_fields","fields":{pairs}}}"#)] {
             check(body.as_bytes(), 10).unwrap();
         }
         for (body, limit) in [
             (list("1.5", 11), 10),
             (list(&list("true", NAMES_MAX + 1), 1), NAMES_MAX),
-            (list(&list("-1", NAMES_MAX), 6), ITEMS_MAX),
+            (list(&list("-1", NAMES_MAX), 4), ITEMS_MAX),
+            (list(&list(r#"{"":0}"#, NAMES_MAX), 2), CONTAINERS_MAX),
         ] {
             // The count never reaches the malformed end.
             let error =
                 check(format!("{},!", &body[..body.len() - 1]).as_bytes(), 10).unwrap_err().to_string();
-            assert!(error.contains(&format!("limit of {limit} items")), "{error}");
+            assert!(error.contains(&format!("limit of {limit} ")), "{error}");
         }
     }
 }

@@ -175,15 +175,15 @@ impl ChangeHeaders {
 
 /// Returns the condition of `If-Match` (RFC 9110, section 13.1.1). A tag that is not a version matches no register.
 fn if_match(call: &ApiCall) -> Result<Option<Expectation>, Problem> {
-    let tags = Vec::from_iter(call.header_items(IF_MATCH));
+    let tags = Vec::from_iter(call.header_items(IF_MATCH).filter(|item| !item.is_empty()));
     let is_tag = |tag: &&str| {
         let opaque = tag.strip_prefix("W/").unwrap_or(tag).strip_circumfix('"', '"');
         opaque.is_some_and(|opaque| !opaque.contains('"'))
     };
     match tags[..] {
-        [] => Ok(None),
+        [] if !call.headers().contains_key(IF_MATCH) => Ok(None),
         ["*"] => Ok(Some(Expectation::Present)),
-        _ if tags.iter().all(is_tag) => {
+        [_, ..] if tags.iter().all(is_tag) => {
             let versions =
                 Vec::from_iter(tags.iter().filter_map(|tag| tag.parse().ok()).map(|EntityTag(it)| it));
             Ok(Some(if let [only] = versions[..] {

@@ -50,6 +50,6 @@ fn remedy(name: &str, value: &HeaderValue) -> Option<Remedy> {
         "x-riak-vclock" => "send the Chinwag-Context header of a read",
         "chinwag-ttl-ms" => "set a time to live with the query parameter `ttl`, as in `?ttl=30m`",
         "if-match" | "if-none-match" | "if" => return Some(Remedy::Remove),
-        _ => return name.starts_with("chinwag-").then_some(Remedy::Remove),
+        _ => return name.starts_with("chinwag").then_some(Remedy::Remove),
     }))
 }

@@ -187,7 +187,12 @@ impl LabRecording {
                         | Command::Client(..)
                         | Command::Time(_),
                     ),
-                ) => {}
+                ) => {
+                    let output = self.lab_after(kept)?.execute(command)?;
+                    if output.is_rejected {
+                        return Ok(RecordingEffect::Inspected(output));
+                    }
+                }
             }
         }
         self.record(kept, command).map(RecordingEffect::Kept)

@@ -183,6 +183,9 @@ pub enum SpecProblem {
     /// The rate and the duration give more requests than this limit.
     #[error("the rate and the duration exceed the limit of {0} requests in one run")]
     TooManyRequests(u32),
+    /// The records and the value size give more data than this limit, in GiB.
+    #[error("the records and their values exceed the limit of {0} GiB")]
+    TooMuchData(u64),
 }
 
 impl SpecProblem {
@@ -220,6 +223,7 @@ impl SpecProblem {
             Self::SweptStrictness(_) => "add --strict, so that only the swept mechanism changes",
             Self::NotForExternalStores | Self::NotForTcp(_) => "remove the setting, or run without --store",
             Self::TooManyRequests(_) => "lower `rate` (--rate) or `duration` (--duration)",
+            Self::TooMuchData(_) => "lower `records` (--records) or `value_bytes` (--value-bytes)",
             Self::TooManyCombinations(_) => "remove some values",
             _ => return None,
         };

@@ -31,6 +31,8 @@ const CANDIDATE_KEYS: u32 = 4096;
 const ZIPF_THETA: f64 = 0.99;
 /// The maximum number of requests that the rate and the duration of a run may give.
 const REQUESTS_MAX: u32 = 1_000_000_000;
+/// The maximum size of one value of every record, in GiB.
+const DATA_GIB_MAX: u64 = 64;
 
 /// The requests that clients send.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -390,12 +392,17 @@ impl WorkloadSpec {
         Ok((keys, workload))
     }
 
-    /// Checks the limits of the waits, and of the number of requests in a run of `duration`.
+    /// Checks the limits of the waits, of the data, and of the number of requests in a run of `duration`.
     fn check_size(&self, duration: Duration) -> Result<(), InvalidSetting> {
         for (path, wait) in [("workload.think", self.think), ("workload.probe_until", self.probe_until)] {
             if wait > Scenario::DURATION_MAX {
                 return Err(SpecProblem::WaitTooLong.at(path));
             }
+        }
+        if let Some(ValueSize::Fixed(bytes) | ValueSize::Uniform(bytes, _)) = self.value_bytes
+            && u64::from(self.records) * u64::from(bytes) > DATA_GIB_MAX << 30
+        {
+            return Err(SpecProblem::TooMuchData(DATA_GIB_MAX).at("workload.value_bytes"));
         }
         let has_rate = self.trace.is_none() && self.arrivals != Arrivals::Closed;
         if has_rate && self.rate * duration.as_secs_f64() > f64::from(REQUESTS_MAX) {

@@ -10,6 +10,7 @@ use chinwag_client::{
 
 use super::command::{self, CommandParseError, PromptCommand, Resolution};
 use super::context_cache::{CachedResponse, ContextCache, ResponseSource};
+use super::words::quote;
 use crate::cli::cluster::{members, ring};
 use crate::cli::data::get::CONFLICTING_DELETE;
 use crate::cli::data::get::numbered_siblings;
@@ -222,9 +223,7 @@ impl ConsoleSession {
         match delete.consistency(self.consistency).await {
             Ok(put_result) => Ok(self.record_write("deleted", key, &put_result, cached.as_ref())),
             // Only a siblings bucket requires a context.
-            Err(error) if error.code() == ErrorCode::WrongKind => {
-                Err(ConsoleError::NoContext(readable(&key).into_owned()))
-            }
+            Err(error) if error.code() == ErrorCode::WrongKind => Err(ConsoleError::NoContext(quote(&key))),
             Err(error) => Err(write_failed(error).into()),
         }
     }
@@ -273,14 +272,14 @@ impl ConsoleSession {
     }
 
     fn cached_response(&self, key: &Bytes) -> Result<CachedResponse, ConsoleError> {
-        let unknown = || ConsoleError::NoContext(readable(key).into_owned());
+        let unknown = || ConsoleError::NoContext(quote(key));
         self.contexts.get(key).cloned().ok_or_else(unknown)
     }
 }
 
 /// Returns the value that `choice` selects: a typed value, or one of the siblings in `cached`.
 fn resolve_choice(key: &[u8], cached: &CachedResponse, choice: Resolution) -> Result<Bytes, ConsoleError> {
-    let key = || readable(key).into_owned();
+    let key = || quote(key);
     match choice {
         Resolution::Value(value) => Ok(value),
         Resolution::Sibling(_) if cached.source == ResponseSource::Write => {
@@ -296,7 +295,7 @@ fn resolve_choice(key: &[u8], cached: &CachedResponse, choice: Resolution) -> Re
 }
 
 fn render_value(key: &[u8], value: &GetResult) -> String {
-    let key = readable(key);
+    let key = quote(key);
     let ttl = value.ttl.map(|ttl| format!("expires in {}\n", format_ttl(ttl)));
     let contents = match (&value.collection, value.siblings.as_slice()) {
         (Some(collection), _) => fields(&value_rows(collection)),

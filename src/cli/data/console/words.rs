@@ -3,8 +3,11 @@
 //! A word is bare or quoted. `'...'` is literal. `"..."` and `b"..."` accept the escapes that the console
 //! prints, so that any quoted output can be typed back in.
 
+use std::borrow::Cow;
 use std::iter::Peekable;
 use std::str::Chars;
+
+use crate::cli::output::text::readable;
 
 /// One word of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +37,16 @@ pub(super) enum WordError {
     /// An escape sequence is unknown or malformed.
     #[error(r#"unknown escape \{0}; the valid escapes are \n \r \t \0 \\ \" \' \xff \u{{1f375}}"#)]
     InvalidEscape(String),
+}
+
+/// Returns a word that [`split`] reads as `bytes`, and that no command takes for an option.
+pub(super) fn quote(bytes: &[u8]) -> String {
+    match readable(bytes) {
+        Cow::Borrowed(text) if text.starts_with(['\'', '-']) || text.contains(char::is_whitespace) => {
+            format!("{text:?}")
+        }
+        word => word.into_owned(),
+    }
 }
 
 /// Splits `line` into words.
@@ -128,6 +141,13 @@ mod tests {
 
     fn quoted(bytes: &[u8]) -> Word {
         Word { bytes: bytes.to_vec(), quoted: true }
+    }
+
+    #[test]
+    fn quoted_key_is_read_back_as_one_word() {
+        for key in [&b"cart"[..], b"'shop'", b"cart old", b"\"", b"b\"", b"--raw", b"\xff", b""] {
+            assert_eq!(Vec::from_iter(split(&quote(key)).unwrap().into_iter().map(|word| word.bytes)), [key]);
+        }
     }
 
     #[test]

@@ -6,7 +6,8 @@ use chinwag_observer::summary::RunSummary;
 use clap::ValueEnum;
 
 use super::display::ProgressMode;
-use crate::cli::failure::Diagnostic;
+use crate::cli::failure::{CliError, Diagnostic};
+use crate::cli::output;
 
 /// The values of `--format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -41,14 +42,15 @@ impl ResultsFormat {
         if self == Self::Hdr && count != 1 { Err(SeveralTreatmentsError(count)) } else { Ok(()) }
     }
 
-    pub(crate) fn render(self, summaries: &[RunSummary]) -> Result<String, SeveralTreatmentsError> {
+    /// Prints `summaries` in this format.
+    pub(crate) fn print(self, summaries: &[RunSummary]) -> Result<(), CliError> {
         self.check_treatments(summaries.len())?;
-        Ok(match self {
-            Self::Json => json(summaries),
-            Self::Csv => csv(summaries),
-            Self::Prometheus => prometheus(summaries),
-            Self::Hdr => hgrm(&summaries[0].latency.all),
-        })
+        match self {
+            Self::Json => output::print(&json(summaries)),
+            Self::Csv => output::print_document(&csv(summaries)),
+            Self::Prometheus => output::print_document(&prometheus(summaries)),
+            Self::Hdr => output::print(&hgrm(&summaries[0].latency.all)),
+        }
     }
 }
 

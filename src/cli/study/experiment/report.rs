@@ -70,10 +70,10 @@ impl ReportCommand {
             std::fs::write(&path, report_page(&summaries))
                 .map_err(|source| WriteReportError { path, source })?;
         }
-        output::print(&match self.json.then_some(ResultsFormat::Json).or(self.format) {
-            Some(format) => format.render(&summaries)?,
-            None => overview(&summaries) + &self.measures.tables_of_runs(&summaries),
-        })?;
+        match self.json.then_some(ResultsFormat::Json).or(self.format) {
+            Some(format) => format.print(&summaries)?,
+            None => output::print(&(overview(&summaries) + &self.measures.tables_of_runs(&summaries)))?,
+        }
         self.thresholds.apply(&summaries, exit_for_summaries(&summaries))
     }
 }

@@ -16,6 +16,7 @@ use chinwag_observer::results::{DEFAULT_RUNS_DIRECTORY, FailingSeed, RunDirector
 use chinwag_observer::sessions::GuaranteeOutcome;
 use chinwag_observer::spec::ExperimentSpec;
 use chinwag_observer::summary::{RepeatedRun, RunSummary};
+use chinwag_text::terminal;
 use serde_json::Value as Json;
 
 use super::batch::WorkerArgs;
@@ -179,13 +180,14 @@ impl RunArgs {
         let TreatmentResults { summaries, details, first_failure } = collected?;
         let report = directory.finish(&summaries)?;
         let overview = if self.is_brief { brief_overview } else { overview };
-        output::print(&match format {
-            Some(format) => format.render(&summaries)?,
+        match format {
+            Some(format) => format.print(&summaries)?,
             None => {
                 let measures = self.measures.tables_of_runs(&summaries);
-                format!("{}{measures}{details}Report: {}\n", overview(&summaries), report.display())
+                let report = terminal::inline(&report.to_string_lossy()).into_owned();
+                output::print(&format!("{}{measures}{details}Report: {report}\n", overview(&summaries)))?;
             }
-        })?;
+        }
 
         if let Some((treatment, failure, results)) = first_failure {
             self.print_message(&failure.to_string())?;

@@ -81,7 +81,7 @@ async fn http_register_write_honors_a_wildcard_and_a_list_of_tags() {
         ("PUT", &[r#"If-Match: "1", "3""#], 412),
         ("PUT", &[r#"If-Match: "other""#], 412),
         ("PUT", &[r#"If-Match: "other", "1""#, r#"If-Match: W/"2""#], 204),
-        ("POST", &[r#"If-Match: "3","9""#, json], 200),
+        ("POST", &[r#"If-Match: "3",,"9""#, json], 200),
         ("DELETE", &["If-Match: *", "Idempotency-Key: once"], 204),
         ("DELETE", &["If-Match: *", "Idempotency-Key: once"], 204),
         ("DELETE", &["If-Match: *"], 412),
