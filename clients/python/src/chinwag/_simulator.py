@@ -84,7 +84,6 @@ class Simulator(selectors.SelectSelector):
             )
         body = request.body or b""
         headers = {"Host": "localhost", "Content-Length": len(body), **request.headers}
-        del headers[ATTEMPT_HEADER]
         head = [
             f"{request.method} {request.target} HTTP/1.0",
             *(f"{name}: {value}" for name, value in headers.items()),

@@ -251,7 +251,7 @@ async fn write_refuses_each_header_that_it_cannot_honor() {
             assert!(is_refused(line, header).await, "{line}: {header}");
         }
         for header in
-            ["Content-Encoding: identity", "If-Range: \"1\"", "X-Request-Id: 1", "Idempotency-Key: 1"]
+            ["Content-Encoding: identity", "If-Range: \"1\"", "Chinwag-Attempt: 0 1", "Idempotency-Key: 1"]
         {
             assert!(!is_refused(line, header).await, "{line}: {header}");
         }

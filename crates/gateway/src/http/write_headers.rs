@@ -37,6 +37,8 @@ enum Remedy {
 fn remedy(name: &str, value: &HeaderValue) -> Option<Remedy> {
     let is = |text: &str| value.as_bytes().eq_ignore_ascii_case(text.as_bytes());
     Some(Remedy::Other(match name {
+        // The test devices of the Python client number their attempts.
+        "chinwag-attempt" => return None,
         "content-encoding" if is("identity") || is("") => return None,
         "transfer-encoding" if is("chunked") => return None,
         "content-encoding" | "transfer-encoding" => {
