@@ -188,10 +188,14 @@ impl LabRecording {
                         | Command::Time(_),
                     ),
                 ) => {
-                    let output = self.lab_after(kept)?.execute(command)?;
+                    let mut lab = self.lab_after(kept)?;
+                    let output = lab.execute(command)?;
                     if output.is_rejected {
                         return Ok(RecordingEffect::Inspected(output));
                     }
+                    self.check_recordable(kept, command)?;
+                    self.truncate(kept, lab);
+                    return Ok(RecordingEffect::Kept(self.push_frame(command, output)));
                 }
             }
         }
@@ -228,14 +232,7 @@ impl LabRecording {
     /// Executes `command` in place of all but the first `count` commands, and returns the number of unchanged
     /// frames. After an error, no command has been discarded.
     fn record(&mut self, count: usize, command: &str) -> Result<usize, RecordingError> {
-        if command.contains('\n') {
-            return Err(RecordingError::LineBreak);
-        }
-        if self.frames.iter().take(count).map(|frame| frame.json_bytes).sum::<usize>()
-            >= RECORDING_MIB_MAX << 20
-        {
-            return Err(RecordingError::TooLarge(self.frames.len()));
-        }
+        self.check_recordable(count, command)?;
         let output = if count < self.frames.len() {
             let mut lab = self.lab_after(count)?;
             let output = lab.execute(command)?;
@@ -244,8 +241,26 @@ impl LabRecording {
         } else {
             self.lab.execute(command)?
         };
+        Ok(self.push_frame(command, output))
+    }
+
+    /// Fails if `command` cannot follow the first `count` commands in the recording.
+    fn check_recordable(&self, count: usize, command: &str) -> Result<(), RecordingError> {
+        if command.contains('\n') {
+            return Err(RecordingError::LineBreak);
+        }
+        if self.frames.iter().take(count).map(|frame| frame.json_bytes).sum::<usize>()
+            >= RECORDING_MIB_MAX << 20
+        {
+            return Err(RecordingError::TooLarge(self.frames.len()));
+        }
+        Ok(())
+    }
+
+    /// Appends the frame of the command that the lab has just executed, and returns the number of earlier frames.
+    fn push_frame(&mut self, command: &str, output: CommandOutput) -> usize {
         self.frames.push(Frame::new(command.trim().to_owned(), output, self.lab.snapshot()));
-        Ok(self.frames.len() - 1)
+        self.frames.len() - 1
     }
 
     /// Parses `command` with the nodes, clients and permissions that exist after the first `count` commands.
