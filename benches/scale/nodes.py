@@ -102,11 +102,11 @@ class Node:
     http_address: str
     resp_port: int
 
-    def metric(self, name: str) -> float:
-        """Returns the sum of all samples of a metric."""
+    def metric(self, name: str, labels: str = ".*") -> float:
+        """Returns the sum of the samples of a metric whose labels match a regular expression."""
         with urllib.request.urlopen(f"http://{self.http_address}/metrics") as response:
             text = response.read().decode()
-        return sum(map(float, re.findall(rf"^chinwag_{name}(?:{{.*}})? ([\d.]+)$", text, re.MULTILINE)))
+        return sum(map(float, re.findall(rf"^chinwag_{name}(?:{{{labels}}})? ([\d.]+)$", text, re.MULTILINE)))
 
     def wait_for_metric(self, name: str, value: int) -> None:
         wait_until(f"{name} is {value} at {self.address}", lambda: self.metric(name) == value)

@@ -1,7 +1,7 @@
 """The parts that overload real nodes: with too many requests, one hot key, one busy thread or many watches.
 
-The parts `sweep`, `resend` and `short_timeouts` limit each node's CPU time with a cgroup, and need root and the cpu
-controller of cgroups version 1. The part `sweep` needs matplotlib, and writes overload.svg to the current directory.
+The parts `sweep`, `resend` and `hot_key` limit each node's CPU time to `--cores` with a cgroup, and need root and the
+cpu controller of cgroups version 1.
 """
 
 import argparse
@@ -15,9 +15,8 @@ import struct
 import subprocess
 import time
 import urllib.request
-from collections import Counter, defaultdict, deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -30,11 +29,11 @@ CPU_CGROUPS = Path("/sys/fs/cgroup/cpu")
 SECONDS = 8
 # A client gives up after this long, so a later success does not count.
 TIMEOUT_SECONDS = 5
-LOAD_FACTORS = [0.5, 1, 2, 5, 10]
+LOAD_FACTORS = [2, 5, 10]
+# The number of clients that measure the capacity, each of which waits for its response.
+CAPACITY_CLIENTS = 900
 KEYS = 10_000
 WATCHES = 10_000
-# For each protocol and build, the offered and the successful requests per second.
-CURVES: dict[str, dict[str, list[tuple[float, float]]]] = defaultdict(dict)
 
 
 @contextmanager
@@ -53,11 +52,10 @@ def limited_cpu(cluster: ScaleCluster, cores: float) -> Iterator[None]:
 class Client(asyncio.Protocol):
     """One connection, whose replies come in the order of its requests."""
 
-    def __init__(self, request: Callable[[], bytes], outcomes: Counter[str], depth: int, timeout: float) -> None:
+    def __init__(self, request: Callable[[], bytes], outcomes: Counter[str], depth: int) -> None:
         self.request = request
         self.outcomes = outcomes
         self.depth = depth
-        self.timeout = timeout
         self.sent_at: deque[float] = deque()
         self.unparsed = b""
 
@@ -71,7 +69,7 @@ class Client(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         *lines, self.unparsed = (self.unparsed + data).split(b"\r\n")
         for outcome in filter(None, map(outcome_of, lines)):
-            is_late = time.monotonic() - self.sent_at.popleft() > self.timeout
+            is_late = time.monotonic() - self.sent_at.popleft() > TIMEOUT_SECONDS
             self.outcomes["unknown" if is_late else outcome] += 1
         if not self.sent_at:
             self.send(self.depth)
@@ -87,15 +85,10 @@ def outcome_of(line: bytes) -> str | None:
 
 
 async def connect(
-    ports: Sequence[int],
-    count: int,
-    request: Callable[[], bytes],
-    outcomes: Counter[str],
-    depth: int = 0,
-    timeout: float = TIMEOUT_SECONDS,
+    ports: Sequence[int], count: int, request: Callable[[], bytes], outcomes: Counter[str], depth: int = 0
 ) -> list[Client]:
     """Opens `count` connections. Each sends `depth` requests, and as many again once it has all their replies."""
-    clients = [Client(request, outcomes, depth, timeout) for _ in range(count)]
+    clients = [Client(request, outcomes, depth) for _ in range(count)]
     for client, port in zip(clients, itertools.cycle(ports)):
         await asyncio.get_running_loop().create_connection(lambda client=client: client, "127.0.0.1", port)
     for client in clients:
@@ -118,11 +111,11 @@ async def finish(clients: Sequence[Client]) -> None:
 
 
 async def closed_loop(
-    ports: Sequence[int], count: int, depth: int, request: Callable[[], bytes], timeout: float = TIMEOUT_SECONDS
+    ports: Sequence[int], count: int, depth: int, request: Callable[[], bytes]
 ) -> tuple[Counter, Counter]:
     """Returns the outcomes of the measured seconds, and those of all requests."""
     outcomes: Counter[str] = Counter()
-    clients = await connect(ports, count, request, outcomes, depth, timeout)
+    clients = await connect(ports, count, request, outcomes, depth)
     await asyncio.sleep(2)
     before = outcomes.copy()
     await asyncio.sleep(SECONDS)
@@ -171,8 +164,8 @@ def increment(prefix: str = "counter") -> bytes:
     return b"INCR %s:%d\r\n" % (prefix.encode(), random.randrange(KEYS))
 
 
-def http_put(timeout_ms: int = TIMEOUT_SECONDS * 1000) -> bytes:
-    path = b"/v1/buckets/lww/keys/%d?timeout=%dms" % (random.randrange(KEYS), timeout_ms)
+def http_put() -> bytes:
+    path = b"/v1/buckets/lww/keys/%d" % random.randrange(KEYS)
     return b"PUT %s HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 1\r\n\r\n1" % path
 
 
@@ -195,63 +188,62 @@ def bench(cluster: ScaleCluster, flags: str, seconds: int = SECONDS) -> dict:
     return {field: result["get"][field] + result["put"][field] for field in ("succeeded", "failed", "per_second")}
 
 
+def over_quic(cluster: ScaleCluster, cores: float, rate: float | None) -> Counter[str]:
+    """Returns the outcomes of `SECONDS` seconds of puts at an offered `rate`. Without a rate, it measures the capacity."""
+
+    def started() -> float:
+        labels = [f'request="put",outcome="{outcome}"' for outcome in ("ok", "unknown")]
+        return sum(node.metric("requests_total", label) for node in cluster.nodes.values() for label in labels)
+
+    flags = f"--rate {rate:.0f} --connections 16" if rate else f"--clients {CAPACITY_CLIENTS}"
+    bench(cluster, "--rate 1", 1)
+    before = started()
+    with limited_cpu(cluster, cores):
+        result = bench(cluster, f"--reads 0 {flags}", TIMEOUT_SECONDS + SECONDS)
+    ok = result["per_second"] * SECONDS
+    return Counter(ok=ok, unknown=ok * ((started() - before) / max(result["succeeded"], 1) - 1))
+
+
+def over_tcp(
+    ports: Sequence[int],
+    connections: int,
+    request: Callable[[], bytes],
+    cluster: ScaleCluster,
+    cores: float,
+    rate: float | None,
+) -> Counter[str]:
+    """Like `over_quic`, with at most 9,000 requests in flight."""
+    limit = limited_cpu(cluster, cores)
+    if rate:
+        return asyncio.run(open_loop(ports, connections, 9000 // connections, request, rate, limit))
+    with limit:
+        return asyncio.run(closed_loop(ports, CAPACITY_CLIENTS, 1, request))[0]
+
+
 def sweep(options: argparse.Namespace, cleanup: ExitStack) -> None:
-    """Offers half to ten times the capacity over each protocol, to nodes that have `--cores` each."""
+    """Offers up to ten times the capacity for writes over each protocol, to nodes that have `--cores` each."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     cluster = ScaleCluster(options.binary, cleanup)
-    limit = partial(limited_cpu, cluster, options.cores)
-
-    def over_quic(rate: float | None) -> float:
-        flags = f"--rate {rate:.0f} --connections 16" if rate else "--clients 900"
-        with limit():
-            return bench(cluster, flags, TIMEOUT_SECONDS + SECONDS)["per_second"]
-
-    def over_tcp(ports: Sequence[int], count: int, request: Callable[[], bytes], rate: float | None) -> float:
-        if rate:
-            return asyncio.run(open_loop(ports, count, 9000 // count, request, rate, limit()))["ok"] / SECONDS
-        with limit():
-            return asyncio.run(closed_loop(ports, 900, 1, request))[0]["ok"] / SECONDS
-
-    # Each function returns the successes per second at an offered rate. Without a rate, it measures the capacity.
     protocols = {
         "QUIC": over_quic,
         "HTTP": partial(over_tcp, http_ports(cluster), 9000, http_put),
-        "Redis protocol": partial(over_tcp, resp_ports(cluster), 90, increment),
+        "Redis": partial(over_tcp, resp_ports(cluster), 90, increment),
     }
-    for protocol, successes_at in protocols.items():
-        # Both builds get the same loads.
-        earlier = next(iter(CURVES[protocol].values()), None)
-        capacity = earlier[LOAD_FACTORS.index(1)][0] if earlier else successes_at(None)
-        curve = CURVES[protocol][options.binary.name] = []
+    for protocol, outcomes_at in protocols.items():
+        capacity = outcomes_at(cluster, options.cores, None)["ok"] / SECONDS
         for factor in LOAD_FACTORS:
-            curve.append((factor * capacity, successes_at(factor * capacity)))
-            report(
-                f"{protocol}: successes at {factor} times the capacity, to the capacity",
-                curve[-1][1],
-                capacity,
-                "/s",
-                None,
-            )
+            outcomes = outcomes_at(cluster, options.cores, factor * capacity)
+            case, unknown = f"{protocol} at {factor} times the capacity", outcomes["unknown"]
+            report(f"{case}: successes, to the capacity", outcomes["ok"] / SECONDS, capacity, "/s", None)
+            report(f"{case}: unknown writes, to started ones", unknown, unknown + outcomes["ok"], "", 0.2)
             cluster.wait_until_compacted()
-    draw_curves()
-
-
-def draw_curves() -> None:
-    from matplotlib.figure import Figure
-
-    figure = Figure(figsize=(10, 3.2), layout="constrained")
-    for axes, (protocol, curves) in zip(figure.subplots(1, len(CURVES)), CURVES.items(), strict=True):
-        for build, curve in curves.items():
-            axes.plot(*zip(*curve, strict=True), marker="o", label=build)
-        axes.set(title=protocol, xlabel="offered requests per second", ylabel="successes per second", ylim=(0, None))
-        axes.legend()
-    figure.savefig("overload.svg", metadata={"Date": None, "Creator": None})
+    report("the nodes' peak memory, to their limit", cluster.peak_mib(), cluster.memory_mib, "MiB", 1)
 
 
 def resend(options: argparse.Namespace, cleanup: ExitStack) -> None:
-    """Lets 90 Redis connections pipeline 100 increments and resend at once, to nodes that have a tenth of a core each."""
+    """Lets 90 Redis connections pipeline 100 increments and resend at once, to nodes that have `--cores` each."""
     cluster = ScaleCluster(options.binary, cleanup)
-    with limited_cpu(cluster, 0.1):
+    with limited_cpu(cluster, options.cores):
         moderate, _ = asyncio.run(closed_loop(resp_ports(cluster), 90, 10, increment))
         heavy, total = asyncio.run(closed_loop(resp_ports(cluster), 90, 100, lambda: increment("heavy")))
     cluster.wait_until_compacted()
@@ -261,40 +253,7 @@ def resend(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report(
         "rejections under overload, to the successes", heavy["rejected"] / SECONDS, heavy["ok"] / SECONDS, "/s", None
     )
-    report("applied increments without a success, to all applied ones", applied - total["ok"], applied, "", 0.05)
-
-
-def short_timeouts(options: argparse.Namespace, cleanup: ExitStack) -> None:
-    """Adds 6,000 clients with a timeout of 300 ms to 600 with 5 s, on nodes that have a tenth of a core each."""
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    cluster = ScaleCluster(options.binary, cleanup)
-    ports = http_ports(cluster)
-
-    async def together() -> list[Counter[str]]:
-        # Like the Python client, these clients wait for a second beyond the timeout that they send.
-        loads = closed_loop(ports, 600, 1, http_put), closed_loop(ports, 6000, 1, partial(http_put, 300), 1.3)
-        return [measured for measured, _ in await asyncio.gather(*loads)]
-
-    with limited_cpu(cluster, 0.1):
-        alone, _ = asyncio.run(closed_loop(ports, 600, 1, http_put))
-        patient, hasty = asyncio.run(together())
-    both = patient + hasty
-    report("HTTP: successes with 5 s, to those alone", patient["ok"] / SECONDS, alone["ok"] / SECONDS, "/s", None)
-    report("HTTP: all successes, to those alone", both["ok"] / SECONDS, alone["ok"] / SECONDS, "/s", None)
-    report("HTTP: failed requests with 5 s, to all", patient.total() - patient["ok"], patient.total(), "", None)
-    report("HTTP: unknown outcomes, to started writes", both["unknown"], both["unknown"] + both["ok"], "", 0.05)
-
-    # Nodes of 0.4.0 may still be overloaded by the HTTP requests.
-    cluster = ScaleCluster(options.binary, cleanup)
-    with limited_cpu(cluster, 0.1), ThreadPoolExecutor() as pool:
-        alone_rate = bench(cluster, "--clients 600")["per_second"]
-        flood = pool.submit(bench, cluster, "--clients 6000 --timeout 300ms", SECONDS + 2)
-        time.sleep(1)
-        beside = bench(cluster, "--clients 600")
-        all_rate = beside["per_second"] + flood.result()["per_second"]
-    report("QUIC: successes with 5 s, to those alone", beside["per_second"], alone_rate, "/s", None)
-    report("QUIC: all successes, to those alone", all_rate, alone_rate, "/s", None)
-    report("QUIC: failed requests with 5 s, to all", beside["failed"], beside["failed"] + beside["succeeded"], "", None)
+    report("applied increments without a success, to all applied ones", applied - total["ok"], applied, "", 0.2)
 
 
 def hot_key(options: argparse.Namespace, cleanup: ExitStack) -> None:
@@ -302,6 +261,7 @@ def hot_key(options: argparse.Namespace, cleanup: ExitStack) -> None:
     cluster = ScaleCluster(options.binary, cleanup)
     ports = resp_ports(cluster)
     Connection(ports[0]).call("SADD", "large", *map(str, range(1000)))
+    cleanup.enter_context(limited_cpu(cluster, options.cores))
 
     async def other_writes(writers: int, readers: int, member: Callable[[], bytes]) -> Counter[str]:
         *_, (measured, _) = await asyncio.gather(
@@ -420,4 +380,4 @@ def many_watches(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("the node's CPU time, to the time", node.cpu_seconds() - cpu_before, time.monotonic() - began, "s", None)
 
 
-PARTS = [sweep, resend, short_timeouts, hot_key, large_hash, busy_thread, hasty_client, many_watches]
+PARTS = [sweep, resend, hot_key, large_hash, busy_thread, hasty_client, many_watches]

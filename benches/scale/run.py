@@ -482,7 +482,7 @@ def main() -> None:
     parser.add_argument("binary", type=lambda path: Path(path).resolve(), help="a release build of chinwag")
     parser.add_argument("parts", nargs="*", metavar="part", help="the parts to run (default: the first six)")
     parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys (default: a million)")
-    parser.add_argument("--cores", type=float, default=0.1, help="the cores of each node in `sweep` (default: 0.1)")
+    parser.add_argument("--cores", type=float, default=0.1, help="the cores of each overloaded node (default: 0.1)")
     parser.add_argument("--baseline", type=Path, help="another build, which runs each part first, for comparison")
     options = parser.parse_intermixed_args()
     if unknown := set(options.parts) - set(PARTS):
