@@ -24,7 +24,7 @@ render --set serviceMonitor.enabled=false >"$out/all.yaml"
 kubernetes-validate --strict --quiet "$out"/*.yaml
 
 contains "$out/all.yaml" 'CHINWAG_MEMORY, value: 1075MiB'
-contains "$out/all.yaml" 'read-repair = \"off\"\nrepair-bandwidth = 33554432\n'
+contains "$out/all.yaml" 'read_repair = \"off\"\nrepair_bandwidth = 33554432\n'
 lacks "$out/all.yaml" '0\.0\.0\.0' "a listener is unreachable over IPv6"
 diff <(render --set replicas=3 | grep -v ' replicas:') <(render --set replicas=9 | grep -v ' replicas:') ||
   fail "scaling changes more than the replica count, and would restart the pods"

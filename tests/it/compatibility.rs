@@ -1,6 +1,6 @@
 //! Tests that this build reads the data directories, backups and histories of all releases since 0.2.0.
 //! `tests/fixtures/create.sh` has created the files of each release, and shows what was written. The data directories of
-//! releases before 0.4.0 also exist as `tests/fixtures/raise.sh` has left them, at cluster version 0.4.
+//! releases before 0.5.0 also exist as `tests/fixtures/raise.sh` has left them, at cluster version 0.5.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::cluster::TestCluster;
 use crate::documentation::files;
 use crate::process::{CommandOutput, chinwag};
 
-/// The data directory of an old release, after 0.4.0 has raised its version.
+/// The data directory of an old release, after 0.5.0 has raised its version.
 const RAISED: &str = "raised-data.tar.gz";
 
 /// Returns the directory of each release's fixtures.
@@ -61,9 +61,9 @@ async fn with_data_directory(archive: &Path) -> TestCluster {
 }
 
 #[tokio::test]
-async fn node_refuses_a_data_directory_below_version_0_4_and_changes_no_byte() {
+async fn node_refuses_a_data_directory_below_version_0_5_and_changes_no_byte() {
     let outdated = Vec::from_iter(releases().into_iter().filter(|release| release.join(RAISED).exists()));
-    assert_eq!(outdated.len(), 2);
+    assert_eq!(outdated.len(), 3);
     for release in outdated {
         let cluster = with_data_directory(&release.join("data.tar.gz")).await;
         let contents = || {
@@ -74,13 +74,13 @@ async fn node_refuses_a_data_directory_below_version_0_4_and_changes_no_byte() {
         let mut node = chinwag();
         node.args(["node", "--name", "a", "--listen", "127.0.0.1:0", "--secret"]).arg(cluster.secret_path());
         let output = CommandOutput::run(node.arg("--data").arg(cluster.data_dir("a")), b"").await;
-        output.assert_failed(2, &["this release needs version 0.4", "`chinwag cluster upgrade`"]);
+        output.assert_failed(2, &["this release needs version 0.5", "`chinwag cluster upgrade`"]);
         assert!(contents() == before, "the directory of {} has changed", release.display());
     }
 }
 
 #[tokio::test]
-async fn node_starts_on_the_data_directory_of_each_release_from_version_0_4() {
+async fn node_starts_on_the_data_directory_of_each_release_from_version_0_5() {
     for release in releases() {
         let archive = if release.join(RAISED).exists() { RAISED } else { "data.tar.gz" };
         let mut cluster = with_data_directory(&release.join(archive)).await;
@@ -91,23 +91,6 @@ async fn node_starts_on_the_data_directory_of_each_release_from_version_0_4() {
         assert!(String::from_utf8_lossy(&status).contains("run `chinwag cluster upgrade`"));
         assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.6"));
     }
-}
-
-#[tokio::test]
-async fn node_accepts_the_environment_variables_of_0_2_0() {
-    let mut cluster = TestCluster::empty().await;
-    cluster.environment =
-        vec![("CHINWAG_LAST_WRITE_WINS", "true".to_owned()), ("CHINWAG_READ_REPAIR", "on".to_owned())];
-    cluster.add("a", &["--n", "1"]).await;
-    assert_eq!(cluster.run("a", &["bucket", "list", "--json"]).await.json()["buckets"][0]["kind"], "lww");
-}
-
-#[tokio::test]
-async fn node_rejects_an_invalid_variable_and_a_flag_value_of_0_2_0() {
-    let output = CommandOutput::run(chinwag().arg("node").env("CHINWAG_LAST_WRITE_WINS", "maybe"), b"").await;
-    assert!(output.stderr.contains("invalid value `maybe` for CHINWAG_LAST_WRITE_WINS"), "{}", output.stderr);
-    let output = CommandOutput::run(chinwag().args(["node", "--read-repair", "on"]), b"").await;
-    assert!(output.stderr.contains("possible values: off, background, blocking"), "{}", output.stderr);
 }
 
 #[tokio::test]

@@ -284,10 +284,9 @@ async fn config_file_supplies_settings_and_flags_override_it() {
     cluster.add("b", &["--config", file.to_str().unwrap()]).await;
     cluster.wait_until_all_alive().await;
 
-    // This file has the keys of version 0.2.0.
     let settings = format!(
         "name = \"c\"\nsecret = \"cluster.secret\"\nlisten = \"127.0.0.1:0\"\ndata = \"c.data\"\n\
-         seed-node = [\"{}\"]\nread-repair = \"off\"\nanti-entropy = \"off\"\nn = 3\n",
+         seed_node = [\"{}\"]\nread_repair = \"off\"\nanti_entropy = \"off\"\nn = 3\n",
         cluster.address("b"),
     );
     std::fs::write(cluster.path("whole.toml"), settings).unwrap();

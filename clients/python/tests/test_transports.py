@@ -426,26 +426,15 @@ def test_keys_that_do_not_fit_in_a_response_are_requested_from_the_same_gateway(
     assert len({request.target for request in server.requests}) == 1
 
 
-def test_bucket_that_rejects_the_idempotency_key_of_a_list_is_asked_again(
-    connect: Connect, server: ScriptedServer, monkeypatch: pytest.MonkeyPatch
+def test_bucket_that_rejects_the_idempotency_key_of_a_list_still_gets_that_of_a_put(
+    connect: Connect, server: ScriptedServer
 ) -> None:
     call = connect(server.url)
-    server.responses = [problem(409, "not-idempotent"), ONE_RESULT, ONE_RESULT, response(204), ONE_RESULT]
+    server.responses = [problem(409, "not-idempotent"), ONE_RESULT, ONE_RESULT, response(204)]
     call("increment", "k")
     call("increment", "k")
     call("put", "k", "v")
-    monkeypatch.setattr(_requests, "time", Mock(monotonic=lambda: time.monotonic() + 60))
-    call("increment", "k")
-    assert ["Idempotency-Key" in it.headers for it in server.requests] == [True, False, False, True, True]
-
-
-def test_lost_list_is_not_repeated_without_its_idempotency_key(
-    connect: Connect, server: ScriptedServer
-) -> None:
-    """While the cluster version rises, one node may apply a list whose header another node rejects."""
-    server.responses = [DISCONNECT, problem(409, "not-idempotent"), ONE_RESULT]
-    with pytest.raises(UnknownOutcome):
-        connect(server.url)("increment", "k")
+    assert ["Idempotency-Key" in it.headers for it in server.requests] == [True, False, False, True]
 
 
 def test_list_of_reads_is_repeated_without_an_idempotency_key(

@@ -44,7 +44,7 @@ use chinwag_protocol::codec;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::wire::{ErrorResponse, RequestOptions};
 use chinwag_storage::{ContextKey, HlcTimestamp, KeyState};
-use chinwag_topology::{Capability, Quorum, QuorumRequirement, QuorumRule};
+use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
 use combining::BusyKeys;
 use error::ReplicaError;
 pub(crate) use get::ClientGet;
@@ -373,8 +373,7 @@ impl Coordinator {
         if !others.is_empty() {
             let key = location.key.clone();
             let epoch_tag = view.epoch_tag(location.group);
-            let is_supported = view.configuration.version().supports(Capability::DependencyReads);
-            let request = codec::encode(&match dependencies.filter(|_| is_supported).cloned() {
+            let request = codec::encode(&match dependencies.cloned() {
                 Some(dependencies) => {
                     PeerRequest::SessionRead { key, epoch_tag, options, known_hash, trace, dependencies }
                 }

@@ -54,7 +54,6 @@ use chinwag_protocol::codec;
 use chinwag_protocol::frame::{FrameReader, FrameSender};
 use chinwag_safety::without_rule;
 use chinwag_storage::{DotSet, NodeGeneration, Store};
-use chinwag_topology::Capability;
 use exchange::{ExchangeContext, ExchangeError, ExchangeOutcome, ExchangeRole, ExchangeScope, ExchangeSize};
 use exchange_status::ExchangeStatus;
 use log::RepairLog;
@@ -231,7 +230,6 @@ impl RepairService {
             is_departing: !view.is_primary(group, me)
                 || !placement.replicas().contains(&me) && synced_epoch.is_some(),
             arriving_in: is_arriving.then(|| placement.move_epoch()),
-            omits_values: view.configuration.version().supports(Capability::OmittedValues),
         }
     }
 

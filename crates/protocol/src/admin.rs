@@ -40,7 +40,7 @@ pub struct ClusterStatus {
     pub stop_warnings: Vec<String>,
     /// Statistics of stale reads, summed over all nodes that responded. Each node counts from its own start.
     pub staleness: Vec<StaleReads>,
-    /// The cluster version, such as `0.4`: the oldest release that can run in the cluster. Not set before the
+    /// The cluster version, such as `0.5`: the oldest release that can run in the cluster. Not set before the
     /// cluster's first configuration is decided.
     pub version: Option<String>,
     /// The later version to which `chinwag cluster upgrade` would raise the cluster. Not set unless every member
@@ -62,16 +62,6 @@ impl ClusterStatus {
             ClusterHealth::Healthy
         } else {
             ClusterHealth::Rebalancing
-        }
-    }
-
-    /// Withdraws the verdict that the node is safe to stop, which only a probed status may give.
-    #[doc(hidden)]
-    pub fn require_probe(&mut self) {
-        if self.unsafe_to_stop.is_empty() {
-            self.needs_probe = true;
-            self.unsafe_to_stop
-                .push("no check was requested; run `chinwag cluster status --probe`".to_owned());
         }
     }
 }

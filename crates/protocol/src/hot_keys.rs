@@ -18,7 +18,7 @@ pub struct HotKeyReport {
     pub keys: Vec<HotKey>,
     /// The cost of all keys of all buckets, in the unit of [`HotKey::cost`].
     pub total_cost: u64,
-    /// The names of the members whose requests are not included, because they did not respond or run an older release.
+    /// The names of the members whose requests are not included, because they did not respond.
     pub missing_nodes: Vec<String>,
 }
 

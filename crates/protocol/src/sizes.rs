@@ -10,7 +10,7 @@ pub struct ClusterSizes {
     pub buckets: Vec<BucketSize>,
     /// The members that have responded, sorted by name.
     pub nodes: Vec<NodeDisk>,
-    /// The names of the members that have not responded, or that run an older release. The sizes of the buckets are then
+    /// The names of the members that have not responded. The sizes of the buckets are then
     /// extrapolated from the other members.
     pub missing_nodes: Vec<String>,
 }

@@ -394,7 +394,7 @@ mod tests {
         TlsIdentity::mint(&secret, kind, [3; 32]).unwrap().with_tls(tls)
     }
 
-    /// Returns an identity whose certificate is valid only around `now`, like those of release 0.4.0.
+    /// Returns an identity whose certificate is valid only around `now`, like those of other authorities.
     fn dated_identity(kind: EndpointKind, now: Duration) -> TlsIdentity {
         let mut params = CertificateParams::new([kind.server_name().to_owned()]).unwrap();
         params.not_before = date_time_ymd(1970, 1, 1) + now - DAY;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use chinwag_membership::{MemberState, N_MAX};
-pub use chinwag_topology::{Capability, RAISE_VERSION_HINT};
+pub use chinwag_topology::Capability;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -22,9 +22,7 @@ pub use crate::consistency::{Consistency, ConsistencyError};
 use crate::erasure::{ErasureRequest, ErasureResponse, ErasureStart};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::hot_keys::HotKeyReport;
-use crate::listing::{
-    ChangesResponse, CompareRequest, CompareResponse, ListRequest, ListResponse, PollRequest, PollResponse,
-};
+use crate::listing::{CompareRequest, CompareResponse, ListRequest, ListResponse, PollRequest, PollResponse};
 use crate::metrics::Metric;
 pub use crate::put::{Mutation, PutRequest};
 use crate::register::{
@@ -264,10 +262,6 @@ impl Request {
     /// Returns the capability that a node needs in order to decode the request, unless every supported release can.
     pub fn capability(&self) -> Option<Capability> {
         match self {
-            Self::HotKeys { .. } => Some(Capability::HotKeys),
-            Self::Sizes => Some(Capability::Sizes),
-            Self::Announce(_) => Some(Capability::Announcements),
-            Self::BeginErasure | Self::Erase(_) => Some(Capability::Erasure),
             Self::Init => Some(Capability::Init),
             Self::Register(RegisterRequest {
                 operation:
@@ -279,12 +273,6 @@ impl Request {
             }
             Self::Sync { .. } => Some(Capability::Sync),
             Self::AcceptLostPartitions { .. } => Some(Capability::LostDirectories),
-            Self::Put(PutRequest { mutation: Mutation::PutSiblings { .. }, .. }) => {
-                Some(Capability::LiveRestore)
-            }
-            Self::Bulk(request) if matches!(**request, BulkRequest::Decode { .. }) => {
-                Some(Capability::LiveRestore)
-            }
             _ => None,
         }
     }
@@ -356,8 +344,8 @@ pub enum Response {
     Salvage(Vec<u16>),
     /// The response to `List` and `ListConflicts`.
     List(ListResponse),
-    /// The response to `Poll` from a node of release 0.4 that has not learned of cluster version 0.4. A watch cannot use it.
-    OutdatedPoll(ChangesResponse),
+    /// Keeps the position of a form of `Poll` that only release 0.4 used. No node sends this variant.
+    ReservedPoll,
     /// The response to `Zones`.
     Zones(ZoneInfo),
     /// The response to `Access`.

@@ -9,27 +9,6 @@ use std::fmt;
 /// A capability is deleted, together with the code for its absence, once [`ClusterVersion::OLDEST`] supports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Capability {
-    /// Timestamps follow the high-water time, and can thus be ahead of cluster time. A node without this capability
-    /// takes such a timestamp for that of a wrong clock.
-    HighWaterTimestamps,
-    /// A session's read names its dependencies, and a replica responds with only that part of its replica clock.
-    DependencyReads,
-    /// Anti-entropy runs many exchanges at once, as long as each one stays small.
-    SmallExchanges,
-    /// An exchange omits the values that their receiver has seen.
-    OmittedValues,
-    /// A node reports the keys that have lately cost the most.
-    HotKeys,
-    /// A register's proposer applies a list of operations, and the register stores the replies.
-    RegisterLists,
-    /// A node decodes the keys of a backup, and a put writes several siblings.
-    LiveRestore,
-    /// A client announces a change of many keys, for the audit log.
-    Announcements,
-    /// A node erases deleted, replaced and expired values from its files.
-    Erasure,
-    /// A node reports the sizes of its buckets and its free disk space.
-    Sizes,
     /// A node creates a cluster on request, and only then.
     Init,
     /// A node knows which replicas it has lost with its data directory, and accepts their loss on request.
@@ -44,16 +23,6 @@ impl Capability {
     /// Returns the version that has introduced the capability.
     pub const fn since(self) -> ClusterVersion {
         match self {
-            Self::HighWaterTimestamps
-            | Self::DependencyReads
-            | Self::SmallExchanges
-            | Self::OmittedValues
-            | Self::HotKeys
-            | Self::RegisterLists
-            | Self::LiveRestore
-            | Self::Announcements
-            | Self::Erasure
-            | Self::Sizes => ClusterVersion::V0_5,
             Self::Init | Self::LostDirectories | Self::Sync | Self::BroadExpectations => ClusterVersion::V0_6,
         }
     }
@@ -71,10 +40,10 @@ pub enum ClusterVersion {
     /// Release 0.3 or earlier, in whose clusters this build [cannot run](UnsupportedVersion). These releases stored
     /// no version, so the configuration before a cluster's first decision has this version too.
     V0_3,
-    /// Release 0.4.
-    #[default]
+    /// Release 0.4, in whose clusters this build cannot run either.
     V0_4,
     /// Release 0.5.
+    #[default]
     V0_5,
     /// Release 0.6.
     V0_6,
@@ -82,7 +51,7 @@ pub enum ClusterVersion {
 
 impl ClusterVersion {
     /// The oldest version that this build supports.
-    pub const OLDEST: Self = Self::V0_4;
+    pub const OLDEST: Self = Self::V0_5;
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::V0_6;
 
@@ -104,9 +73,7 @@ impl ClusterVersion {
     /// Returns the newest version that a node with the protocol level `level` supports.
     pub const fn supported_at(level: u16) -> Self {
         match level {
-            ..=2 => Self::V0_3,
-            3 => Self::V0_4,
-            4 => Self::V0_5,
+            ..=4 => Self::V0_5,
             5.. => Self::V0_6,
         }
     }

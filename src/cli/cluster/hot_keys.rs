@@ -78,8 +78,7 @@ impl HotKeysCommand {
         }
         if !report.missing_nodes.is_empty() {
             output::print_stderr(&format!(
-                "warning: the requests of {} are not included; a node reports them only if it is reachable, and if the \
-                 cluster version is at least 0.5",
+                "warning: the requests of {} are not included; a node reports them only if it is reachable",
                 report.missing_nodes.join(", ")
             ));
         }

@@ -1,12 +1,10 @@
 //! `chinwag node`: starts a node. Submodules handle its settings and its run loop.
 
 mod buckets;
-mod compat;
 mod container;
 mod running;
 mod settings;
 
-use std::ffi::OsString;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -95,8 +93,6 @@ pub(crate) enum NodeCommandError {
     ReplicasOfPreset { path: PathBuf, source: PresetError },
     #[error("{} does not list the node {name}", path.display())]
     NotInReplicas { path: PathBuf, name: Name },
-    #[error("invalid value `{}` for CHINWAG_LAST_WRITE_WINS", .0.display())]
-    LastWriteWinsVariable(OsString),
     #[error("the node has no name")]
     NameMissing,
     #[error("the TLS settings are incomplete")]
@@ -169,7 +165,6 @@ impl Diagnostic for NodeCommandError {
                 "set --data to a new directory, or to a complete copy of a data directory"
             }
             Self::Addresses(_) => "pass --listen IP:PORT to replace the saved addresses",
-            Self::LastWriteWinsVariable(_) => "replace this variable with CHINWAG_KIND=lww, or unset it",
             Self::NameMissing => "pass --name with a name that is unique in the cluster, such as --name a",
             Self::NotInReplicas { .. } => "set --name to a name from the file, or add a line for this node",
             Self::NodeTls => "pass all three of --tls-ca, --tls-cert and --tls-key",
@@ -216,7 +211,6 @@ fn bind_error_hint(flag: &str, error: &io::Error) -> Option<String> {
 impl NodeCommand {
     fn settings(&self) -> Result<NodeSettings, NodeCommandError> {
         let file = self.config.as_deref().map(settings::read_config).transpose()?.unwrap_or_default();
-        let file = file.with_last_write_wins(compat::last_write_wins_variable()?);
         Ok(self.settings.clone().with_fallback(file))
     }
 

@@ -107,7 +107,7 @@ _HINTS = {
     "mismatch": "Another write came first. Call `get`, and decide whether to retry with its `version`.",
     "not-idempotent": (
         "Omit `idempotency_key`, or use a siblings or register bucket. `apply` accepts the argument only in "
-        "a register bucket, with cluster version 0.5."
+        "a register bucket."
     ),
     "unknown": "Repeat the write only with its `idempotency_key`, or if applying it twice is harmless.",
 }

@@ -5,7 +5,6 @@ that action, and sends the response or the pool's error back into the generator.
 """
 
 import copy
-import math
 import os
 import random
 import time
@@ -36,9 +35,6 @@ Operation = Generator[Request | float, Any, T]
 JSON_HEADERS = {"Content-Type": "application/json"}
 # The seconds allowed for a response beyond the cluster's own timeout.
 _GRACE_SECONDS = 1.0
-# A register bucket rejects the Idempotency-Key of a list of operations until the cluster version is 0.5. The
-# client therefore omits a rejected header only for this many seconds.
-_LIST_REJECTION_SECONDS = 60
 _CONNECT_HINT = (
     "Check that the node is running, and that the URL is its --http address, not its QUIC address."
 )
@@ -108,11 +104,9 @@ class BaseClient:
         self._consistency: Consistency = "quorum"
         self._strict = False
         self._session: _Session | None = None
-        # The buckets that have rejected the Idempotency-Key of a put or a delete, and therefore of every
-        # write.
-        self._non_idempotent_buckets: set[str] = set()
-        # For each bucket that has rejected the header on a list of operations, the time of the next try.
-        self._non_idempotent_lists_until: dict[str, float] = {}
+        # The buckets that have rejected an Idempotency-Key, each with whether the write was a list of
+        # operations. A siblings bucket rejects only those.
+        self._non_idempotent_writes: set[tuple[str, bool]] = set()
 
     def bucket(self, name: str) -> Self:
         """Returns a client for the bucket `name` that shares this client's connections and session."""
@@ -252,12 +246,10 @@ def _send_attempts(
         )
         error = _record_response(client, url, response, possible_urls)
         if error and error.code == "not-idempotent" and call.idempotency_key and "Idempotency-Key" in headers:
-            # Every node rejects the header of this put. Another node may have accepted the header of a list,
-            # if that node already had the cluster version 0.5.
-            if not call.is_operation_list:
-                unknown_outcomes.clear()
-            if not call.idempotency_key.is_required and not unknown_outcomes:
-                _record_rejected_idempotency_key(client, call)
+            # Every node rejects the header, so no earlier attempt has been applied.
+            unknown_outcomes.clear()
+            if not call.idempotency_key.is_required:
+                client._non_idempotent_writes.add((client._bucket, call.is_operation_list))
                 del headers["Idempotency-Key"]
                 continue
 
@@ -302,20 +294,10 @@ def _headers(client: BaseClient, call: ApiCall) -> dict[str, str]:
     )
     if client._session:
         headers["Chinwag-Session"] = client._session.token
-    is_rejected = client._bucket in client._non_idempotent_buckets or (
-        call.is_operation_list
-        and time.monotonic() < client._non_idempotent_lists_until.get(client._bucket, -math.inf)
-    )
+    is_rejected = (client._bucket, call.is_operation_list) in client._non_idempotent_writes
     if call.idempotency_key and (call.idempotency_key.is_required or not is_rejected):
         headers["Idempotency-Key"] = call.idempotency_key.header
     return headers
-
-
-def _record_rejected_idempotency_key(client: BaseClient, call: ApiCall) -> None:
-    if call.is_operation_list:
-        client._non_idempotent_lists_until[client._bucket] = time.monotonic() + _LIST_REJECTION_SECONDS
-    else:
-        client._non_idempotent_buckets.add(client._bucket)
 
 
 def _record_response(

@@ -66,10 +66,7 @@ impl AdminClient<'_> {
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn status(self) -> Result<ClusterStatus, RequestError> {
-        let mut status = self.request_status(Request::QuickStatus, self.client.timeout).await?;
-        // A small cluster still gives the verdict, because the clients of 0.4.0 derive their exit code from it.
-        status.require_probe();
-        Ok(status)
+        self.request_status(Request::QuickStatus, self.client.timeout).await
     }
 
     /// Like [`status`](Self::status), but every member probes all its links first. Use this request before you stop
@@ -85,8 +82,8 @@ impl AdminClient<'_> {
     /// to read all keys of those buckets.
     ///
     /// # Errors
-    /// [`RequestError`] if the bucket does not exist, if the contact node runs release 0.4, or if no node responds within the
-    /// client's timeout (5 s by default). Nothing was changed.
+    /// [`RequestError`] if the bucket does not exist, or if no node responds within the client's timeout (5 s by default).
+    /// Nothing was changed.
     pub async fn hot_keys(self, bucket: Option<String>) -> Result<HotKeyReport, RequestError> {
         match self.client.send(Request::HotKeys { bucket }, self.client.timeout).await? {
             Response::HotKeys(report) => Ok(report),
@@ -97,8 +94,7 @@ impl AdminClient<'_> {
     /// Returns the approximate keys and bytes of each bucket, and the free disk space of each member.
     ///
     /// # Errors
-    /// [`RequestError`] if the contact node runs release 0.4, or if no node responds within the client's timeout (5 s by default).
-    /// Nothing was changed.
+    /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was changed.
     pub async fn sizes(self) -> Result<ClusterSizes, RequestError> {
         match self.client.send(Request::Sizes, self.client.timeout).await? {
             Response::Sizes(sizes) => Ok(sizes),
@@ -142,7 +138,6 @@ impl AdminClient<'_> {
     }
 
     /// Raises or lowers the replication factor of a bucket while requests continue, and returns the rebalance plan.
-    /// The cluster must have version 0.4.
     ///
     /// # Errors
     /// The errors of [`change_ring`](Self::change_ring).

@@ -61,7 +61,7 @@ impl AdminClient<'_> {
     /// timeout. `on_progress` is called after each response.
     ///
     /// # Errors
-    /// [`ErasureError::Request`] if the cluster's version is below 0.5. [`ErasureError::Members`] if a member is unreachable, restarts
+    /// [`ErasureError::Request`] if the erasure cannot begin. [`ErasureError::Members`] if a member is unreachable, restarts
     /// or lacks disk space, or if the cluster's configuration changes. The call is safe to repeat.
     ///
     /// # Examples

@@ -29,8 +29,8 @@ impl Client {
     /// the nodes' durability.
     ///
     /// # Errors
-    /// [`RequestError`] if a request keeps failing for the client's timeout (5 s by default), if a listing is incomplete, or if the
-    /// contact node runs release 0.4. Some keys may have been deleted. The call is safe to repeat.
+    /// [`RequestError`] if a request keeps failing for the client's timeout (5 s by default), or if a listing is incomplete.
+    /// Some keys may have been deleted. The call is safe to repeat.
     ///
     /// # Examples
     /// ```no_run

@@ -1,7 +1,6 @@
 //! Operations on linearizable registers. The client sends an operation to one node after another, under the
 //! same id, until a majority of the replicas has decided it or the timeout expires.
 
-mod compat;
 mod list;
 
 use std::future::IntoFuture;
@@ -569,8 +568,7 @@ impl<'a> RegisterAttempts<'a> {
             let attempt_timeout = attempt_timeout.min(self.time_left());
             let error = match &node {
                 Ok(node) => {
-                    let request = compat::for_node(request(to_timeout_ms(attempt_timeout)), &node.connection);
-                    match call_node(node, &request, attempt_timeout).await {
+                    match call_node(node, &request(to_timeout_ms(attempt_timeout)), attempt_timeout).await {
                         Ok(response) => return Ok(response),
                         Err(error) => error,
                     }

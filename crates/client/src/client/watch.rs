@@ -254,11 +254,6 @@ impl Watch {
         let timeout = Duration::from_millis(wait_ms.into()) + client.timeout;
         match client.send(Request::Poll(request.into()), timeout).await? {
             Response::Poll(polled) => Ok(polled),
-            Response::OutdatedPoll(_) => {
-                Err(ErrorResponse::unavailable("the node's cluster version is too old for a watch")
-                    .with_hint("run `chinwag cluster upgrade`")
-                    .into())
-            }
             other => Err(unexpected_response(other)),
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum_core::response::{IntoResponse, Response};
 use chinwag_client::admin::BucketKind;
-use chinwag_client::{ErrorCode, Expectation, OperationId, RegisterChange, RegisterError};
+use chinwag_client::{Expectation, OperationId, RegisterChange, RegisterError};
 use chinwag_protocol::stall::WriteScope;
 use hyper::http::HeaderName;
 use hyper::http::header::{IF_MATCH, IF_NONE_MATCH};
@@ -120,12 +120,6 @@ impl ChangeHeaders {
             // The operation id can no longer be applied, so a retry is pointless.
             (Err(RegisterError::NotApplied(error)), RetryIdentity::Operation(_)) => {
                 Err(Problem::from_error(Code::Refused, &error))
-            }
-            // The bucket has registers, but the cluster's version does not let them recognize a repeated list.
-            (Err(RegisterError::NotApplied(error)), RetryIdentity::Keyed { .. })
-                if error.code() == ErrorCode::WrongKind =>
-            {
-                Err(Problem::from_error(Code::NotIdempotent, &error))
             }
             (Err(RegisterError::NotApplied(error)), _) => {
                 Err(self.unknown_if_retried(call, Problem::from_read_error(error), contents))

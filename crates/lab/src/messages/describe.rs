@@ -112,9 +112,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
             (Data, text)
         }
         PeerRequest::Scan { .. } => (Data, "list keys".to_owned()),
-        PeerRequest::ChangeLogGrew(_) | PeerRequest::WatchedKeysChanged(..) => {
-            (Data, "watched keys have changed".to_owned())
-        }
+        PeerRequest::WatchedKeysChanged(..) => (Data, "watched keys have changed".to_owned()),
         PeerRequest::Membership(_) => (Gossip, "membership request over a stream".to_owned()),
         PeerRequest::CompareRoots { .. } => (AntiEntropy, "compare Merkle roots".to_owned()),
         PeerRequest::Vote { request, .. } => (
@@ -143,6 +141,7 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::StorageUsage
         | PeerRequest::Staleness
         | PeerRequest::RespReport
+        | PeerRequest::Reserved
         | PeerRequest::HotKeys(_)
         | PeerRequest::Sizes
         | PeerRequest::Sync

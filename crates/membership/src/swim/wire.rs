@@ -245,9 +245,8 @@ pub(super) struct SyncRequest {
     pub(super) parameters: ClusterParameters,
     /// The number of members that the sender knows, in any state and including itself.
     pub(super) cluster_size: u32,
-    /// If this flag is set, release 0.4 accepts the sender without checking its name. Later releases neither set
-    /// nor read the flag.
-    pub(super) skips_name_check: bool,
+    /// Keeps the position of a flag that no supported release sets or reads.
+    pub(super) reserved: bool,
     pub(super) record: MemberRecord,
     /// The state of every member that the sender knows, including itself.
     pub(super) updates: Vec<Update>,

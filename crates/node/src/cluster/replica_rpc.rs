@@ -6,7 +6,7 @@ use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, RootHashes};
 use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
 use chinwag_storage::{Actor, DotSet, ExpiredVersions};
-use chinwag_topology::{Capability, EpochTag};
+use chinwag_topology::EpochTag;
 
 use super::wire::{
     BoundedRead, BoundedState, ChangedClocks, ClockCursor, ClockRequest, FetchRegistersResponse, PeerRequest,
@@ -126,8 +126,7 @@ impl ReplicaRpc<'_> {
         read: BoundedRead,
         dependencies: Option<DotSet>,
     ) -> Result<Option<BoundedState>, RpcError> {
-        let is_supported = self.peers.view().configuration.version().supports(Capability::DependencyReads);
-        let request = match dependencies.filter(|_| is_supported) {
+        let request = match dependencies {
             Some(dependencies) => PeerRequest::BoundedSessionRead { epoch_tag, read, dependencies },
             None => PeerRequest::BoundedRead { epoch_tag, read },
         };

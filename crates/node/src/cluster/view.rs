@@ -15,9 +15,7 @@ use chinwag_merkle::ReplicaGroup;
 use chinwag_protocol::wire::{ErrorResponse, MemberInfo, MemberState};
 use chinwag_safety::without_rule;
 use chinwag_storage::{BucketId, StoreKey};
-use chinwag_topology::{
-    Capability, ClusterConfiguration, EpochTag, Placement, Quorum, QuorumRequirement, RAISE_VERSION_HINT,
-};
+use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, Quorum, QuorumRequirement};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -218,20 +216,6 @@ impl ClusterView {
     pub(crate) fn buckets(&self) -> Result<&Buckets, ErrorResponse> {
         self.check_has_cluster()?;
         Ok(&self.buckets)
-    }
-
-    /// Fails unless the cluster's version has `capability`, which `subject` needs.
-    pub(crate) fn require(&self, capability: Capability, subject: &str) -> Result<(), ErrorResponse> {
-        self.check_has_cluster()?;
-        let version = self.configuration.version();
-        if version.supports(capability) {
-            return Ok(());
-        }
-        let message = format!(
-            "{subject} needs cluster version {}, but the cluster has version {version}",
-            capability.since()
-        );
-        Err(ErrorResponse::invalid(message).with_hint(RAISE_VERSION_HINT))
     }
 
     /// Fails if this node knows of no cluster.

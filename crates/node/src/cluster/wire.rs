@@ -97,9 +97,8 @@ pub enum PeerRequest {
     Staleness,
     /// Runs `scan` on a bucket. The receiver checks that it is `member`.
     Scan { member: NodeId, epoch_tag: EpochTag, bucket: String, scan: ScanRequest },
-    /// Takes the place of `WatchedKeysChanged` if a node of release 0.4 has not learned a decided configuration. The
-    /// receiver ignores this request, and its watches find the changes by their periodic reads.
-    ChangeLogGrew(BucketId),
+    /// Keeps the position of a variant that no supported release sends.
+    Reserved,
     /// A write to a primary that omits the siblings which the primary should already have.
     WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
     /// Requests the node's [settings](NodeSettings).

@@ -15,7 +15,7 @@ use chinwag_protocol::wire::{
 };
 use chinwag_safety::without_rule;
 use chinwag_storage::{ClientContext, KeyState, NewSiblings, NewVersion, StorePutResult};
-use chinwag_topology::{Capability, Placement, Quorum, QuorumRequirement, QuorumRule};
+use chinwag_topology::{Placement, Quorum, QuorumRequirement, QuorumRule};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
@@ -232,7 +232,6 @@ impl Coordinator {
                 None
             }
             Mutation::PutSiblings { values, context, .. } => {
-                view.require(Capability::LiveRestore, "a write of several siblings")?;
                 self.validate_siblings(&location, values)?;
                 // A context that covers nothing still keeps the write from replacing a concurrent delete.
                 Some(self.open_context(&location, Some(context), false)?.unwrap_or_default())
@@ -560,7 +559,7 @@ impl Coordinator {
                 None => Bytes::new(),
             };
             let versions = self.new_versions(location, put.mutation, &dependencies)?;
-            let stored = self.replica.put(location, context, versions, view.configuration.version())?;
+            let stored = self.replica.put(location, context, versions)?;
             LocalWrite { stored, replies: Vec::new() }
         };
         let Some(mut session) = session else { return Ok((written, Bytes::new())) };

@@ -10,7 +10,6 @@ use chinwag_protocol::typed::{SetOptions, TypedOp};
 use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, RequestOptions};
 use chinwag_safety::without_rule;
 use chinwag_storage::{Dependencies, KeyState};
-use chinwag_topology::Capability;
 
 use super::Coordinator;
 use super::outcomes::{RequestOutcomes, Responder};
@@ -47,7 +46,6 @@ impl Coordinator {
     ) -> Result<(), ErrorResponse> {
         let bucket = &location.bucket;
         check_operations(operations, &bucket.name, bucket.kind, bucket.loose_conditions)?;
-        // A primary of release 0.4 could not decode the other reads, if this node forwarded the request.
         if operations.iter().any(|operation| operation.is_read() && *operation != TypedOp::Read) {
             return Err(ErrorResponse::invalid("a write to a typed bucket can read only the whole value"));
         }
@@ -128,12 +126,9 @@ impl Coordinator {
         };
         let cluster_ms = self.context.cluster_time.now_ms();
         let now_ms = session.as_ref().map_or(cluster_ms, |session| session.state.read_time_ms(cluster_ms));
-        let setback_ms = if view.configuration.version().supports(Capability::HighWaterTimestamps) {
-            // A session's time may date from before cluster time was set back.
-            self.context.cluster_time.high_water().setback_ms.saturating_sub(now_ms - cluster_ms)
-        } else {
-            0
-        };
+        // A session's time may date from before cluster time was set back.
+        let setback_ms =
+            self.context.cluster_time.high_water().setback_ms.saturating_sub(now_ms - cluster_ms);
         without_rule!(HighWaterTimestamps, let setback_ms = 0);
         let outage = view.outage_duration(location.group);
         let mut replies = Vec::new();

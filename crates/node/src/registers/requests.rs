@@ -12,7 +12,7 @@ use chinwag_protocol::stall::WriteScope;
 use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
-use chinwag_topology::{Capability, QuorumRule};
+use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, sleep};
 
 use super::RegisterService;
@@ -151,11 +151,6 @@ impl RegisterService {
                     Expiry::Never | Expiry::AtMs(_) => cluster_time.now_ms(),
                 });
                 change.dependencies = session.as_ref().map_or_else(Bytes::new, |it| it.dependencies());
-            }
-            RegisterOperation::Apply(_)
-                if !view.configuration.version().supports(Capability::RegisterLists) =>
-            {
-                request.operation = RegisterOperation::Read;
             }
             RegisterOperation::Apply(change) => {
                 self.context.stalls.check(WriteScope::of_register_list(change.expect.as_ref()), began)?;

@@ -14,7 +14,7 @@ use chinwag_merkle::{CUTOFF_PERIOD_MS, Cutoff, Digest, ROOTS_MAX, ReplicaGroup, 
 use chinwag_protocol::wire::{ErrorResponse, MemberState, RepairFailure, RepairReport, RepairScope};
 use chinwag_safety::without_rule;
 use chinwag_storage::{CommitError, DotSet, NodeGeneration, WriteError};
-use chinwag_topology::{Capability, EpochTag};
+use chinwag_topology::EpochTag;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use rand::RngExt;
@@ -358,8 +358,7 @@ pub(super) async fn reconcile(
             }
         };
         report.partitions_differed += differing.len() as u64;
-        let tries_small = differing.len() > ExchangeSize::Large.concurrency()
-            && repair.peers.view().configuration.version().supports(Capability::SmallExchanges);
+        let tries_small = differing.len() > ExchangeSize::Large.concurrency();
         // An incomplete replica is likely to lack many keys.
         let (mut small, mut large): (Vec<_>, Vec<_>) = differing
             .into_iter()

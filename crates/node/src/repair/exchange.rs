@@ -87,8 +87,6 @@ pub(super) struct ExchangeRole {
     /// The epoch of the move that is adding this replica, if the keys that it [copies](super::handoff) are no changes
     /// for watches.
     pub(super) arriving_in: Option<Epoch>,
-    /// Whether the peer understands a page that omits values.
-    pub(super) omits_values: bool,
 }
 
 /// A failed exchange. Keys that were already repaired stay repaired, but no replica clock was merged. The

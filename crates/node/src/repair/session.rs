@@ -155,7 +155,7 @@ impl<'a> ExchangeSession<'a> {
             return self.stream.fail_as_too_large().await;
         }
         self.outcome.sent += states.len() as u64;
-        let seen = if self.role.omits_values { self.state_exchange.seen_by_peer() } else { Arc::default() };
+        let seen = self.state_exchange.seen_by_peer();
         let (small, large) = self.shared.pack_small(&mut self.stream, states, seen).await?;
         let bytes = small.as_ref().map_or(0, Bytes::len);
         if let Some(packed) = small {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use chinwag_safety::without_rule;
 use chinwag_storage::{HlcSource, HlcTimestamp, LwwTime};
-use chinwag_topology::{Capability, ClusterVersion};
 use parking_lot::Mutex;
 
 use crate::cluster_time::{ClusterTime, HighWaterTime, SKEW_MAX};
@@ -51,18 +50,15 @@ impl HybridLogicalClock {
         }
     }
 
-    /// Returns the lowest time for a new version in a cluster that has `version`: not before the current time, and
-    /// above all timestamps that were observed.
-    pub(crate) fn now(&self, version: ClusterVersion) -> LwwTime {
-        let can_be_ahead = version.supports(Capability::HighWaterTimestamps);
-        without_rule!(HighWaterTimestamps, let can_be_ahead = false);
-        let HighWaterTime { time_us, setback_ms } =
-            if can_be_ahead { self.physical_time() } else { self.plain_time() };
+    /// Returns the lowest time for a new version: not before the current time, and above all timestamps that were observed.
+    pub(crate) fn now(&self) -> LwwTime {
+        let HighWaterTime { time_us, setback_ms } = self.physical_time();
         let current = HlcTimestamp::at_micros(time_us);
         // The latest timestamp may come from this node's wrong wall clock, before the node learned cluster time.
         let next =
             self.latest.lock().map(HlcTimestamp::next).filter(|next| *next <= max_timestamp_at(time_us));
-        let is_confirmed = can_be_ahead && fits(time_us) && self.cluster_time.current_ms().is_some();
+        let is_confirmed = fits(time_us) && self.cluster_time.current_ms().is_some();
+        without_rule!(HighWaterTimestamps, let is_confirmed = false);
         LwwTime { timestamp: next.map_or(current, |next| next.max(current)), setback_ms, is_confirmed }
     }
 
@@ -124,25 +120,21 @@ mod tests {
     async fn timestamps_increase_when_the_clock_stalls_or_steps_back_slightly() {
         let clock = Arc::new(ManualClock(AtomicU64::new(5000)));
         let hlc = HybridLogicalClock::new(Arc::new(ClusterTime::new(clock.clone())));
-        assert_eq!(hlc.now(ClusterVersion::NEWEST).timestamp, HlcTimestamp::at(5000));
+        assert_eq!(hlc.now().timestamp, HlcTimestamp::at(5000));
         hlc.observe(HlcTimestamp::at(5000));
-        assert_eq!(hlc.now(ClusterVersion::NEWEST).timestamp, HlcTimestamp::at(5000).next());
+        assert_eq!(hlc.now().timestamp, HlcTimestamp::at(5000).next());
         hlc.observe(HlcTimestamp::at(5900));
         clock.0.store(4950, Relaxed);
-        assert_eq!(
-            hlc.now(ClusterVersion::NEWEST).timestamp,
-            HlcTimestamp::at(5900).next(),
-            "above what others gave"
-        );
+        assert_eq!(hlc.now().timestamp, HlcTimestamp::at(5900).next(), "above what others gave");
         hlc.observe(HlcTimestamp::at(8200));
         assert_eq!(
-            hlc.now(ClusterVersion::NEWEST).timestamp,
+            hlc.now().timestamp,
             HlcTimestamp::at(5900).next(),
             "what is too far ahead does not move the clock"
         );
         clock.0.store(4000, Relaxed);
         assert_eq!(
-            hlc.now(ClusterVersion::NEWEST).timestamp,
+            hlc.now().timestamp,
             HlcTimestamp::at(4000),
             "nor does what was given by a clock that went back by more"
         );

@@ -7,7 +7,6 @@ use chinwag_storage::{
     AdmissionError, ClientContext, Content, DotSet, KeyState, NewSiblings, StorePutResult, StoredSibling,
     TypedKey, WriteError, WrittenAt,
 };
-use chinwag_topology::ClusterVersion;
 
 use super::Replica;
 use crate::buckets::{BucketKind, SIBLINGS_MAX};
@@ -25,7 +24,6 @@ impl Replica {
         location: &KeyLocation,
         context: Option<&ClientContext>,
         versions: NewSiblings,
-        cluster_version: ClusterVersion,
     ) -> Result<StorePutResult, ErrorResponse> {
         let now_ms = self.context.cluster_time.now_ms();
         match location.bucket.kind {
@@ -51,7 +49,7 @@ impl Replica {
                 self.context.cluster_time.persist_high_water(&self.store);
                 let written = self
                     .store
-                    .put_lww(&location.key, versions.first, self.hlc.now(cluster_version))
+                    .put_lww(&location.key, versions.first, self.hlc.now())
                     .map_err(|error| cannot_write(&error))?;
                 if let Some(timestamp) = written.timestamp {
                     self.hlc.observe(timestamp);

@@ -3,7 +3,6 @@
 
 use chinwag_protocol::erasure::{ErasureRequest, ErasureResponse, ErasureStart, ErasureStep};
 use chinwag_protocol::wire::ErrorResponse;
-use chinwag_topology::Capability;
 
 use super::NodeService;
 use crate::repair::erasure::{Eraser, PAUSE};
@@ -14,7 +13,7 @@ const PARTITIONS_PER_PART: u32 = 16;
 impl NodeService {
     pub(super) async fn begin_erasure(&self) -> Result<ErasureStart, ErrorResponse> {
         let (view, reports) = self.topology.collect_all_reports().await;
-        view.require(Capability::Erasure, "an erasure")?;
+        view.check_has_cluster()?;
         let Some(time_ms) = self.context.cluster_time.reliable_ms() else {
             let mut error =
                 ErrorResponse::unavailable("no majority of the nodes has agreed with this node on the time");
@@ -32,7 +31,7 @@ impl NodeService {
 
     pub(super) async fn erase(&self, request: ErasureRequest) -> Result<ErasureResponse, ErrorResponse> {
         let view = self.peers.view();
-        view.require(Capability::Erasure, "an erasure")?;
+        view.check_has_cluster()?;
         match view.configuration.current_members().find(|&member| view.name(member) == request.member) {
             Some(member) if member == self.peers.me => self.erase_locally(&request).await,
             Some(member) if view.is_reachable(member) => {

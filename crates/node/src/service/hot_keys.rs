@@ -2,7 +2,6 @@
 
 use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::wire::ErrorResponse;
-use chinwag_topology::Capability;
 use tokio::time::Instant;
 
 use super::NodeService;
@@ -28,7 +27,7 @@ impl NodeService {
         }
         let own = async { self.own_hot_keys(bucket.as_deref()) };
         let fetch = |node| self.peers.hot_keys(node, bucket.clone());
-        let reporting = self.nodes_with(&view, Capability::HotKeys);
+        let reporting = self.reachable_members(&view);
         let reports = self.collect_reports(reporting, OPERATOR_REPORT_TIMEOUT, own, fetch).await;
         let missing = view.configuration.current_members().filter(|node| !reports.contains_key(node));
         let mut report = HotKeyReport { missing_nodes: names(&view, missing), ..HotKeyReport::default() };

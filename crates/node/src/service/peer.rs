@@ -238,7 +238,6 @@ impl NodeService {
                     reclamation::handle_query(&node.repair, group, epoch_tag, query).await
                 })
             }
-            PeerRequest::ChangeLogGrew(_) => self.spawn_handler(reply(), async |_| PeerResponse::Stored),
             PeerRequest::WatchedKeysChanged(bucket, keys) => self.spawn_handler(reply(), async move |node| {
                 node.watches.wake(bucket, keys);
                 PeerResponse::Stored
@@ -279,7 +278,7 @@ impl NodeService {
             PeerRequest::LastMeasuredLinks => self.spawn_handler(reply(), async |node| {
                 PeerResponse::Links(node.peers.report_links(LinkCheck::LastMeasured).await)
             }),
-            PeerRequest::Origin { .. } => {
+            PeerRequest::Reserved | PeerRequest::Origin { .. } => {
                 send(PeerResponse::failed("this release no longer serves the request"))
             }
             PeerRequest::InitState => send(PeerResponse::InitState(self.topology.init_state())),

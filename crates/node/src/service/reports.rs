@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
-use chinwag_topology::Capability;
 use futures_util::future::{OptionFuture, join, join_all};
 use tokio::time::timeout;
 
@@ -34,10 +33,9 @@ impl NodeService {
         others.into_iter().chain([own]).flatten().collect()
     }
 
-    /// Returns this node, and the current members that can respond to a request that needs `capability`.
-    pub(super) fn nodes_with(&self, view: &ClusterView, capability: Capability) -> Vec<NodeId> {
-        let is_supported = view.configuration.version().supports(capability);
-        let can_respond = |&node: &NodeId| is_supported && node != self.peers.me && view.is_reachable(node);
+    /// Returns this node, and the current members that it can reach.
+    pub(super) fn reachable_members(&self, view: &ClusterView) -> Vec<NodeId> {
+        let can_respond = |&node: &NodeId| node != self.peers.me && view.is_reachable(node);
         view.configuration.current_members().filter(can_respond).chain([self.peers.me]).collect()
     }
 }

@@ -4,7 +4,6 @@ use chinwag_protocol::bulk::{BulkResponse, DecodedKey, ExportedData, ExportedKey
 use chinwag_protocol::typed::Expiry;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::{Content, KeyState, TypedKey};
-use chinwag_topology::Capability;
 use rand::RngExt;
 
 use super::NodeService;
@@ -20,7 +19,7 @@ impl NodeService {
         keys: Vec<ExportedKey>,
     ) -> Result<BulkResponse, ErrorResponse> {
         let view = self.peers.view();
-        view.require(Capability::LiveRestore, "a restore into a bucket that is in use")?;
+        view.check_has_cluster()?;
         check_page_size(keys.len())?;
         // With a wrong clock, a value that has expired could replace one that has not.
         let now_ms = self.context.cluster_time.time_for_expiry_ms()?;

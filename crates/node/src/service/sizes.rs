@@ -6,7 +6,6 @@ use chinwag_membership::NodeId;
 use chinwag_protocol::sizes::{BucketSize, ClusterSizes, NodeDisk};
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_storage::DataSize;
-use chinwag_topology::Capability;
 
 use super::NodeService;
 use super::reports::OPERATOR_REPORT_TIMEOUT;
@@ -38,7 +37,7 @@ impl NodeService {
     pub(super) async fn sizes(&self) -> Result<ClusterSizes, ErrorResponse> {
         let view = &*self.peers.view();
         view.check_has_cluster()?;
-        let (reporting, own) = (self.nodes_with(view, Capability::Sizes), async { self.own_sizes() });
+        let (reporting, own) = (self.reachable_members(view), async { self.own_sizes() });
         let mut reports = self
             .collect_reports(reporting, OPERATOR_REPORT_TIMEOUT, own, |node| self.peers.sizes(node))
             .await;

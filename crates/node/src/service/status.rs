@@ -38,7 +38,15 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeService {
     pub(super) async fn status(&self, check: LinkCheck) -> Response {
-        Response::Status(Box::new(self.collect_status(check).await))
+        let mut status = self.collect_status(check).await;
+        // Only a probed status may report that the node is safe to stop.
+        if check == LinkCheck::LastMeasured && status.unsafe_to_stop.is_empty() {
+            status.needs_probe = true;
+            status
+                .unsafe_to_stop
+                .push("no check was requested; run `chinwag cluster status --probe`".to_owned());
+        }
+        Response::Status(Box::new(status))
     }
 
     pub(super) async fn collect_status(&self, check: LinkCheck) -> ClusterStatus {
@@ -214,7 +222,7 @@ impl StatusSnapshot<'_> {
         let version = (self.newest.id().epoch() > 0).then(|| self.newest.version());
         let is_upgrade_due = version.is_some_and(|version| version < self.supported_version)
             && self.newest.check_support(self.supported_version, &self.reports).is_ok();
-        let mut status = ClusterStatus {
+        ClusterStatus {
             node: self.view.name(me),
             cluster: self.newest.id().cluster_id().map(|it| format!("{it:016x}")),
             epoch: self.newest.id().epoch(),
@@ -238,11 +246,7 @@ impl StatusSnapshot<'_> {
             staleness,
             version: version.map(|it| it.to_string()),
             available_version: is_upgrade_due.then(|| self.supported_version.to_string()),
-        };
-        if self.links.check == LinkCheck::LastMeasured {
-            status.require_probe();
         }
-        status
     }
 
     fn member(&self, id: NodeId, is_joining: bool) -> MemberStatus {

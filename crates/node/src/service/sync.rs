@@ -22,7 +22,7 @@ impl NodeService {
         if bucket.kind.has_registers() || !view.configuration.version().supports(Capability::Sync) {
             return Ok(());
         }
-        let nodes = self.nodes_with(&view, Capability::Sync);
+        let nodes = self.reachable_members(&view);
         let sync = |node| self.peers.sync(node);
         let responses = self.collect_reports(nodes, OPERATOR_REPORT_TIMEOUT, self.sync_locally(), sync).await;
         let has_kept_writes = |node: &&NodeId| match responses.get(node) {

@@ -157,9 +157,9 @@ async fn using_the_gossip_address_for_requests_gives_a_clear_error() {
     assert!(failure.contains("cannot join") && failure.contains("gossip port"), "{failure}");
 }
 
-/// A node of release 0.4 can run in such a cluster, and offers its configuration to a node with an empty disk.
+/// A node of release 0.5 can run in such a cluster, and offers its configuration to a node with an empty disk.
 #[tokio::test]
-async fn node_stops_instead_of_joining_a_cluster_at_version_0_3() {
+async fn node_stops_instead_of_joining_a_cluster_at_version_0_4() {
     let mut config = quiet_config("a", 1, &[]);
     config.more_seeds = true;
     let founder = (Name::new("old").unwrap(), Tokens::default());
@@ -168,7 +168,7 @@ async fn node_stops_instead_of_joining_a_cluster_at_version_0_3() {
         Vec::new(),
         founder,
         1,
-        ClusterVersion::V0_3,
+        ClusterVersion::V0_4,
     );
     let a = start(config, Arc::new(MemoryEngine::new())).await;
     let connection = connect(&data_endpoint(&secret(), EndpointKind::Member), a.address()).await;

@@ -6,15 +6,12 @@ use std::time::Duration;
 
 use chinwag_client::Consistency::{All, One};
 use chinwag_client::admin::{BucketKind, BucketSettings, ClusterStatus};
-use chinwag_client::typed::TypedOp;
-use chinwag_client::{Client, ErrorCode, Expectation, RegisterError};
-use chinwag_fuzz_net::{Latency, LinkFaults, NodeSelector};
+use chinwag_client::{Client, Expectation, RegisterError};
 use chinwag_node::membership::{Name, Partitions, Tokens};
-use chinwag_node::topology::ClusterVersion::{self, V0_4, V0_5};
+use chinwag_node::topology::ClusterVersion::{self, V0_5, V0_6};
 use chinwag_node::{Config, Node};
 use chinwag_sim::SimCluster;
-use futures_util::future::join_all;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::support::{poll_until, without_delete_retention};
 
@@ -42,11 +39,11 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a cluster at version 0.4, and restarts all members with the new release.
+    /// Starts a cluster at version 0.5, and restarts all members with the new release.
     async fn upgraded() -> Self {
-        let mut cluster = Self::start(V0_4, |_| ()).await;
+        let mut cluster = Self::start(V0_5, |_| ()).await;
         for name in MEMBERS {
-            cluster.restart(name, V0_5).await;
+            cluster.restart(name, V0_6).await;
         }
         cluster
     }
@@ -62,11 +59,11 @@ impl Cluster {
             .unwrap()
     }
 
-    /// Restarts a member of a cluster at version 0.4.
+    /// Restarts a member of a cluster at version 0.5.
     async fn restart(&mut self, name: &str, release: ClusterVersion) {
         self.nodes.stop(name).await.unwrap();
         self.start_node(name, release).await;
-        self.wait_until_stable(V0_4).await;
+        self.wait_until_stable(V0_5).await;
     }
 
     /// Waits until all members know each other, and asserts that they have `version`.
@@ -91,7 +88,7 @@ impl Cluster {
         let error = self.clients[name].admin().upgrade().await.unwrap_err();
         assert!(error.to_string().ends_with(expected) && error.hint().is_some(), "{error}");
         let status = self.status(name).await;
-        assert_eq!((status.version.as_deref(), status.available_version), (Some("0.4"), None));
+        assert_eq!((status.version.as_deref(), status.available_version), (Some("0.5"), None));
     }
 }
 
@@ -104,87 +101,29 @@ async fn version_is_raised_only_on_request_and_only_if_all_members_support_it() 
     let mut cluster = Cluster::upgraded().await;
     let bucket = BucketSettings { name: "new".to_owned(), ..BucketSettings::default() };
     cluster.clients["a"].admin().create_bucket(bucket).await.unwrap();
-    assert_eq!(cluster.status("a").await.available_version.unwrap(), "0.5");
+    assert_eq!(cluster.status("a").await.available_version.unwrap(), "0.6");
 
     cluster.nodes.stop("c").await.unwrap();
     cluster.assert_upgrade_fails("a", "are not responding: c").await;
-    cluster.start_node("c", V0_4).await;
-    cluster.wait_until_stable(V0_4).await;
+    cluster.start_node("c", V0_5).await;
+    cluster.wait_until_stable(V0_5).await;
     cluster.assert_upgrade_fails("a", "run an older release: c").await;
-    assert_eq!(cluster.clients["c"].admin().upgrade().await.unwrap().version.unwrap(), "0.4");
+    assert_eq!(cluster.clients["c"].admin().upgrade().await.unwrap().version.unwrap(), "0.5");
 
-    cluster.restart("c", V0_5).await;
+    cluster.restart("c", V0_6).await;
     let status = cluster.clients["a"].admin().upgrade().await.unwrap();
-    assert_eq!((status.version.as_deref(), status.available_version), (Some("0.5"), None));
+    assert_eq!((status.version.as_deref(), status.available_version), (Some("0.6"), None));
     assert_eq!(cluster.clients["b"].admin().upgrade().await.unwrap().epoch, status.epoch);
-    cluster.wait_until_stable(V0_5).await;
-}
-
-/// Lets 30 clients increment one register four times each. Returns the results, and the successes per second.
-async fn increment_concurrently(cluster: &Cluster, key: &'static str) -> (Vec<Option<i64>>, f64) {
-    let began = Instant::now();
-    let increments = async |number: usize| {
-        let client = cluster.clients[MEMBERS[number % 3]].bucket("r");
-        let mut results = Vec::new();
-        for _ in 0..4 {
-            results.push(client.increment(key, 1).await.ok());
-        }
-        results
-    };
-    let mut results = join_all((0..30).map(increments)).await.concat();
-    results.sort_unstable();
-    let successes = results.iter().flatten().map(|_| 1.0).sum::<f64>();
-    (results, successes / began.elapsed().as_secs_f64())
-}
-
-#[cfg(feature = "long")]
-#[tokio::test(start_paused = true)]
-async fn lists_work_at_version_0_4_and_no_longer_compete_once_the_version_is_raised() {
-    let mut cluster = Cluster::start(V0_4, |_| ()).await;
-    let bucket = BucketSettings {
-        name: "r".to_owned(),
-        kind: Some(BucketKind::Register),
-        ..BucketSettings::default()
-    };
-    cluster.clients["a"].admin().create_bucket(bucket).await.unwrap();
-    cluster.restart("a", V0_5).await;
-    let increment = || [TypedOp::Increment { field: None, by: 1 }];
-    for (count, node) in [(1, "a"), (2, "b")] {
-        let client = cluster.clients[node].bucket("r");
-        assert_eq!(client.increment("mixed", 1).await.unwrap(), count);
-        let keyed = client.apply_to_register("mixed", increment()).idempotency_key(7, None).await;
-        assert_matches!(
-            &keyed,
-            Err(RegisterError::NotApplied(error)) if error.code() == ErrorCode::WrongKind
-        );
-    }
-
-    for name in ["b", "c"] {
-        cluster.restart(name, V0_5).await;
-    }
-    let members = NodeSelector::nodes(MEMBERS.map(String::from));
-    let latency = Latency::Fixed(Duration::from_millis(20));
-    cluster.nodes.network().set_links(&members, &members, LinkFaults { latency, ..LinkFaults::default() });
-    let (_, old_rate) = increment_concurrently(&cluster, "old").await;
-    cluster.clients["a"].admin().upgrade().await.unwrap();
-    cluster.wait_until_stable(V0_5).await;
-    let (results, rate) = increment_concurrently(&cluster, "new").await;
-    assert_eq!(results, Vec::from_iter((1..=120).map(Some)));
-    assert!(old_rate > 0.0 && rate > 10.0 * old_rate, "{rate} and {old_rate}");
-    for node in MEMBERS {
-        let client = cluster.clients[node].bucket("r");
-        let repeated = client.apply_to_register("mixed", increment()).idempotency_key(7, None).await;
-        assert_eq!(repeated.unwrap().integer().unwrap(), 3);
-    }
+    cluster.wait_until_stable(V0_6).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_cluster_rejects_an_old_node() {
-    let mut cluster = Cluster::start(V0_5, list_members).await;
+    let mut cluster = Cluster::start(V0_6, list_members).await;
     cluster.configure = |_| ();
-    let old = cluster.start_node("d", V0_4).await;
+    let old = cluster.start_node("d", V0_5).await;
     let failure = timeout(Duration::from_secs(10), old.failure()).await.unwrap();
-    assert!(failure.to_string().contains("upgrade this node to release 0.5"), "{failure}");
+    assert!(failure.to_string().contains("upgrade this node to release 0.6"), "{failure}");
     assert_eq!(cluster.status("a").await.members.len(), 3);
 }
 
@@ -192,34 +131,34 @@ async fn new_cluster_rejects_an_old_node() {
 async fn old_node_that_waits_to_join_is_excluded_by_the_new_version() {
     let mut cluster = Cluster::upgraded().await;
     cluster.configure = |config| config.placement.joins_manually = true;
-    let old = Client::in_process(cluster.start_node("d", V0_4).await.in_process());
+    let old = Client::in_process(cluster.start_node("d", V0_5).await.in_process());
     poll_until("d serves requests", async || old.put("k", "v").await.is_ok()).await;
 
     let warnings = cluster.clients["a"].admin().upgrade().await.unwrap().warnings;
     assert!(warnings.iter().any(|it| it.starts_with("d runs a release that is older")), "{warnings:?}");
     old.put("k", "v").await.unwrap_err();
-    assert_eq!(cluster.nodes.node("d").unwrap().configuration().version(), V0_4);
+    assert_eq!(cluster.nodes.node("d").unwrap().configuration().version(), V0_5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn upgraded_node_that_has_lost_its_disk_adopts_the_old_version() {
     for configure in [list_members, |_: &mut Config| ()] {
-        let mut cluster = Cluster::start(V0_4, configure).await;
+        let mut cluster = Cluster::start(V0_5, configure).await;
         let id = cluster.status("a").await.cluster;
         cluster.nodes.kill("a").await.unwrap();
         cluster.nodes.wipe("a").unwrap();
-        cluster.start_node("a", V0_5).await;
-        cluster.wait_until_stable(V0_4).await;
+        cluster.start_node("a", V0_6).await;
+        cluster.wait_until_stable(V0_5).await;
         assert_eq!(cluster.status("a").await.cluster, id);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn context_from_a_node_that_restarted_in_an_outage_covers_all_attempts() {
-    for mut cluster in [Cluster::upgraded().await, Cluster::start(V0_5, |_| ()).await] {
+    for mut cluster in [Cluster::upgraded().await, Cluster::start(V0_6, |_| ()).await] {
         cluster.nodes.stop("c").await.unwrap();
         cluster.nodes.network().partition(["ab", "c"].map(|side| side.chars().map(String::from)));
-        cluster.start_node("c", V0_5).await;
+        cluster.start_node("c", V0_6).await;
         let [a, c] = ["a", "c"].map(|name| &cluster.clients[name]);
         a.put("k", "draft").idempotency_key(7).await.unwrap();
         let retried = c.put("k", "draft").idempotency_key(7).consistency(One).await.unwrap();

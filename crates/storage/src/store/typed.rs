@@ -11,7 +11,7 @@ use crate::version::{Dependencies, KeyState, StoredSibling, TypedKey};
 
 impl Store {
     /// Coordinates a write in a typed bucket at `now_ms`, in milliseconds since 1970. `setback_ms` is
-    /// the time by which cluster time has been set back, and must be 0 below cluster version 0.5.
+    /// the time by which cluster time has been set back.
     ///
     /// `change` receives the key's value and its stored state, under the store's lock. It changes the value,
     /// and returns the [dependencies](StoredSibling::dependencies) that replace those in the stored state. The

@@ -102,8 +102,7 @@ impl fmt::Debug for HlcTimestamp {
 
 /// The write time of a version in a last-writer-wins bucket.
 ///
-/// A value with a setback or a confirmation needs cluster version 0.5. The conversion from an [`HlcTimestamp`] has
-/// neither.
+/// The conversion from an [`HlcTimestamp`] has neither a setback nor a confirmation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LwwTime {
     /// The timestamp, which alone decides the order of the versions.

@@ -155,8 +155,7 @@ pub enum WrittenAt {
     /// Like [`Wall`](Self::Wall), for a delete whose coordinator did not know the cluster time. The delete retention is
     /// not counted from such a time.
     Unconfirmed(u64),
-    /// Like [`Wall`](Self::Wall), for a write in a typed bucket after cluster time was set back. This variant needs
-    /// cluster version 0.5.
+    /// Like [`Wall`](Self::Wall), for a write in a typed bucket after cluster time was set back.
     SetBack {
         /// The wall time in milliseconds since 1970.
         millis: u64,

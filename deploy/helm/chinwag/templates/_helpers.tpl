@@ -111,14 +111,13 @@ securityContext:
 {{ divf (mulf $mebibytes .Values.memoryPercent) 100 | int }}MiB
 {{- end }}
 
-{{/* The node's configuration file. The node rejects unknown keys, so a misspelled setting is not ignored.
-The keys keep their hyphens, which every version accepts. */}}
+{{/* The node's configuration file. The node rejects unknown keys, so a misspelled setting is not ignored. */}}
 {{- define "chinwag.settings" -}}
 {{- range $key, $value := .Values.settings }}
 {{- /* YAML reads `on` and `off` as booleans. */}}
 {{- if and (kindIs "bool" $value) (has $key (list "read-repair" "hinted-handoff" "anti-entropy")) }}
 {{- $value = ternary "on" "off" $value }}
 {{- end }}
-{{- printf "%s = %s\n" $key (toJson $value) }}
+{{- printf "%s = %s\n" (replace "-" "_" $key) (toJson $value) }}
 {{- end }}
 {{- end }}

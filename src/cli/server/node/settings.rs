@@ -22,9 +22,8 @@ use chinwag_server::{
 use chinwag_text::input;
 use serde::Deserialize;
 use std::net::IpAddr;
-use toml::de::{DeTable, Deserializer};
 
-use super::{NodeCommandError, buckets, compat};
+use super::{NodeCommandError, buckets};
 use crate::cli::connection::{DEFAULT_PORT, with_port, with_port_or};
 use crate::cli::failure::CliError;
 use crate::cli::log::LogFormat;
@@ -192,7 +191,7 @@ pub(super) struct NodeSettings {
     /// When a get updates the replicas that returned stale data, in buckets without their own `read_repair`
     /// setting [default: background]
     #[arg(long, env = "CHINWAG_READ_REPAIR", value_name = "WHEN")]
-    #[arg(value_parser = compat::ReadRepairParser(one_of(ReadRepair::ALL, ReadRepair::name)))]
+    #[arg(value_parser = one_of(ReadRepair::ALL, ReadRepair::name))]
     #[arg(help_heading = "Repair", hide_short_help = true)]
     read_repair: Option<ReadRepair>,
     /// Whether writes for an unreachable replica are stored as hints and delivered later [default: on]
@@ -362,18 +361,6 @@ impl NodeSettings {
             log_file: self.log_file.or(file.log_file),
             buckets: file.buckets,
         }
-    }
-
-    /// Applies the setting `last-write-wins` of version 0.2.0. That setting conflicted with the kind `siblings` in
-    /// `[buckets.default]`, and overrode any other kind.
-    pub(super) fn with_last_write_wins(mut self, enabled: bool) -> Self {
-        if enabled {
-            self.kind = Some(BucketKind::Lww);
-            if let Some(default) = self.buckets.get_mut("default") {
-                default.retain(|key, value| key != "kind" || value.as_str() == Some("siblings"));
-            }
-        }
-        self
     }
 
     /// Returns a copy without the settings that can be reloaded while the node runs.
@@ -572,18 +559,8 @@ fn read_file(path: &Path) -> Result<String, NodeCommandError> {
 }
 
 pub(super) fn read_config(path: &Path) -> Result<NodeSettings, NodeCommandError> {
-    let text = read_file(path)?;
-    parse_config(&text).map_err(|mut source| {
-        source.set_input(Some(&text));
-        NodeCommandError::ConfigFile { path: path.to_owned(), source }
-    })
-}
-
-fn parse_config(text: &str) -> Result<NodeSettings, toml::de::Error> {
-    let mut file = DeTable::parse(text)?;
-    let last_write_wins = compat::take_last_write_wins(file.get_mut());
-    compat::upgrade_node_file(file.get_mut());
-    Ok(NodeSettings::deserialize(Deserializer::from(file))?.with_last_write_wins(last_write_wins))
+    toml::from_str(&read_file(path)?)
+        .map_err(|source| NodeCommandError::ConfigFile { path: path.to_owned(), source })
 }
 
 /// Reads the `--replicas` file: takes the listen address from this node's line, and the other nodes as seeds.

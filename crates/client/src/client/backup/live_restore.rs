@@ -95,7 +95,7 @@ impl AdminClient<'_> {
     /// that a restore would have on each key. Each key is read with a strict quorum. The reads of the backup block the task.
     ///
     /// # Errors
-    /// See [`TransferError`]. The cluster needs version 0.5.
+    /// See [`TransferError`].
     pub async fn plan_live_restore<R: Read>(
         self,
         backup: ClusterBackupReader<R>,

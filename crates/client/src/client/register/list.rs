@@ -14,7 +14,7 @@ use chinwag_protocol::typed::{Expiry, SetOptions, TypedOp, TypedReply, TypedResu
 use chinwag_protocol::wire::ErrorResponse;
 use futures_util::future::BoxFuture;
 
-use super::{RegisterAttempts, RegisterChange, RegisterContents, RegisterError, compat, unexpected_outcome};
+use super::{RegisterAttempts, RegisterChange, RegisterContents, RegisterError, unexpected_outcome};
 use crate::client::{ApplyResult, Client};
 use crate::window::{is_write_with_short_reply, report_read};
 
@@ -24,9 +24,6 @@ impl Client {
     ///
     /// Returns a builder: `.await` it to get the replies. Concurrent lists wait for each other, and do not fail. Transient
     /// failures are retried until the client's timeout (5 s by default) expires, and the list is applied at most once.
-    ///
-    /// While the cluster version is 0.4, the client repeats a compare-and-set instead. Concurrent lists can then make a list fail,
-    /// and a list that identifies an earlier attempt is rejected with [`ErrorCode::WrongKind`](crate::ErrorCode::WrongKind).
     ///
     /// # Errors
     /// [`RegisterError`], in the same cases as [`Client::write`]. A register remembers about 60 bytes of each list's replies. If
@@ -73,7 +70,7 @@ impl RegisterChange<'_, Vec<TypedOp>> {
         if operations.iter().all(TypedOp::is_read) {
             let current =
                 attempts.read().await.map_err(|error| RegisterError::NotApplied(error.into_unapplied()))?;
-            let (replies, _) = attempts.evaluate(&operations, expect.as_ref(), current)?;
+            let replies = attempts.evaluate(&operations, expect.as_ref(), current)?;
             return Ok(ApplyResult { replies, ..ApplyResult::default() });
         }
         let encoded = codec::encode(&operations);
@@ -98,10 +95,7 @@ impl RegisterChange<'_, Vec<TypedOp>> {
                 }
                 Ok(_) | Err(_) => unexpected_outcome(),
             },
-            RegisterOutcome::Found(current) => {
-                return compat::compare_and_set(attempts, identity, &operations, expect.as_ref(), current)
-                    .await;
-            }
+            RegisterOutcome::Found(_) => unexpected_outcome(),
             _ => ErrorResponse::unknown(
                 "the operations were applied, but the register no longer has their replies",
             )
@@ -121,14 +115,13 @@ impl<'a> IntoFuture for RegisterChange<'a, Vec<TypedOp>> {
 }
 
 impl RegisterAttempts<'_> {
-    /// Applies `operations` to a copy of `current`, which the last response has returned. Returns their replies, and the contents
-    /// that they would write.
-    pub(super) fn evaluate(
+    /// Returns the replies to the reads in `operations`. The last response has returned `current`.
+    fn evaluate(
         &self,
         operations: &[TypedOp],
         expect: Option<&Expectation>,
         current: Option<RegisterValue>,
-    ) -> Result<(Vec<TypedResult>, Option<RegisterContents>), RegisterError> {
+    ) -> Result<Vec<TypedResult>, RegisterError> {
         let is_met = expect.is_none_or(|expect| expect.is_met_by(current.as_ref()));
         let current = current.map(|current| self.with_ttl(current));
         if !is_met {
@@ -136,7 +129,6 @@ impl RegisterAttempts<'_> {
         }
         let (value, ttl) = current.map(|current| (current.value, current.ttl)).unzip();
         let mut draft = StringDraft::new(value, ttl.flatten(), self.responded_at_ms);
-        let replies = operations.iter().map(|operation| draft.apply(operation)).collect();
-        Ok((replies, draft.into_write().map(|(value, expiry)| RegisterContents { value, expiry })))
+        Ok(operations.iter().map(|operation| draft.apply(operation)).collect())
     }
 }

@@ -17,7 +17,7 @@ function limited(rows) {
   return [...rows.slice(0, ROWS_MAX), rows[0].map(() => "").with(0, `and ${count(rows.length - ROWS_MAX)} more`)];
 }
 
-/** Shows the response of `v1/sizes`, or the error of that request. A node of an older release cannot serve it. */
+/** Shows the response of `v1/sizes`, or the error of that request. */
 export function showSizes(sizes) {
   const { buckets = [], nodes = [], missing_nodes = [] } = sizes;
   const largest = buckets.toSorted((a, b) => b.bytes - a.bytes);

@@ -234,7 +234,7 @@ impl Membership {
         StreamRequest::Sync(SyncRequest {
             parameters: self.parameters.clone(),
             cluster_size: self.cluster_size(),
-            skips_name_check: false,
+            reserved: false,
             record: MemberRecord::clone(&self.me.record),
             updates: self.all_members().map(|member| member.update).collect(),
         })

@@ -157,7 +157,7 @@ pub(super) fn join_request(host: usize) -> Vec<u8> {
     let record = MemberRecord::clone(me.record());
     let updates = vec![me.update];
     let parameters = cluster.hosts[host].parameters.clone();
-    StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, skips_name_check: false, record, updates })
+    StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, reserved: false, record, updates })
         .encode()
 }
 

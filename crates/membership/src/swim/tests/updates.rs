@@ -27,7 +27,7 @@ fn sync_request(node: &SingleNode, from: usize, known_updates: &[Update]) -> Str
     StreamRequest::Sync(SyncRequest {
         parameters: node.membership.parameters().clone(),
         cluster_size: 1,
-        skips_name_check: false,
+        reserved: false,
         record,
         updates,
     })

@@ -50,7 +50,7 @@ fn sync_request(record: MemberRecord, updates: Vec<Update>) -> StreamRequest {
         key_space: KeySpace::Bytes,
         initial_n: ReplicationFactor::default(),
     };
-    StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, skips_name_check: false, record, updates })
+    StreamRequest::Sync(SyncRequest { parameters, cluster_size: 1, reserved: false, record, updates })
 }
 
 fn updates() -> impl Strategy<Value = Update> {

@@ -24,7 +24,7 @@ use crate::repair::stream::InboundFrames;
 use crate::replica::hlc::HybridLogicalClock;
 
 const GROUP: ReplicaGroup = ReplicaGroup { partition: 0, class: 3 };
-const ROLE: ExchangeRole = ExchangeRole { is_departing: false, arriving_in: None, omits_values: true };
+const ROLE: ExchangeRole = ExchangeRole { is_departing: false, arriving_in: None };
 
 #[derive(Debug)]
 struct FixedClock;

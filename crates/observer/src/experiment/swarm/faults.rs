@@ -6,7 +6,6 @@ use chinwag_fuzz_net::{
     DiskFault, DiskFile, FileCorruption, IoFaultKind, LinkFaults, NodeSelector, NodeSupervisor as _,
     RingAction,
 };
-use chinwag_node::topology::Capability;
 use chinwag_sim::ClusterError;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -91,10 +90,7 @@ impl<'a> FaultInjector<'a> {
             let pause = Duration::from_millis(self.rng.random_range(0..6000));
             self.cluster.wait_until(Instant::now() + pause).await?;
             self.cluster.replicas().record_configurations();
-            // Without this capability, a correction reorders the writes whose coordinators have not seen each other's.
-            if self.state.plan.initial_version.supports(Capability::HighWaterTimestamps)
-                && know_the_time(&self.state.plan.nodes, self.cluster, self.state)
-            {
+            if know_the_time(&self.state.plan.nodes, self.cluster, self.state) {
                 self.state.is_time_in_doubt.set(false);
             }
             if let Some(index) = self.episodes.iter().position(|episode| episode.until <= Instant::now()) {

@@ -9,7 +9,6 @@ use chinwag_client::admin::BucketSettings;
 use chinwag_fuzz_net::ClockOffset;
 use chinwag_node::Config;
 use chinwag_node::membership::{Name, Partitions, Tokens};
-use chinwag_node::topology::ClusterVersion::{self, V0_4, V0_5};
 use chinwag_safety::SafetyRule;
 use chinwag_sim::{SimCluster, virtual_time_runtime};
 use tokio::time::sleep;
@@ -21,14 +20,13 @@ const KINDS: [BucketKind; 2] = [Lww, Typed];
 /// The nodes `a`, `b` and `c`, with a bucket of each of the `KINDS` and without hinted handoff.
 struct Cluster {
     nodes: SimCluster,
-    version: ClusterVersion,
     /// The offset of the correct clocks from the simulation's time.
     offset_seconds: i64,
 }
 
 impl Cluster {
-    async fn new(version: ClusterVersion) -> Self {
-        let mut cluster = Self { nodes: SimCluster::new(1), version, offset_seconds: 0 };
+    async fn new() -> Self {
+        let mut cluster = Self { nodes: SimCluster::new(1), offset_seconds: 0 };
         cluster.start("abc").await;
         let client = cluster.client('a', Lww);
         let admin = client.admin();
@@ -56,8 +54,7 @@ impl Cluster {
             config.initial_members = "abc".chars().map(|node| (name(node), Tokens::default())).collect();
             config.parameters.partitions = Partitions::new(1).unwrap();
             config.repair.hinted_handoff = false;
-            let level = self.version.protocol_level();
-            Box::pin(self.nodes.start_with(config, |it| it.tls.protocol_level = level)).await.unwrap();
+            Box::pin(self.nodes.start(config)).await.unwrap();
         }
     }
 
@@ -121,9 +118,9 @@ impl Cluster {
 
 /// Overwrites one key and deletes another while `c` is down, and then corrects all clocks by `seconds`. The old values
 /// are 40 s old. Returns the final values.
-fn values_after_outage(version: ClusterVersion, seconds: i64, restarts_all: bool) -> Vec<String> {
+fn values_after_outage(seconds: i64, restarts_all: bool) -> Vec<String> {
     virtual_time_runtime().block_on(async {
-        let mut cluster = Cluster::new(version).await;
+        let mut cluster = Cluster::new().await;
         for client in KINDS.map(|kind| cluster.client('a', kind).consistency(All)) {
             for key in ["overwritten", "deleted"] {
                 poll_until("all replicas respond", async || client.put(key, "old").await.is_ok()).await;
@@ -144,20 +141,18 @@ fn values_after_outage(version: ClusterVersion, seconds: i64, restarts_all: bool
 
 #[test]
 fn replaced_values_do_not_return_after_a_correction_of_all_clocks() {
-    let cases =
-        [(V0_5, -20, false), (V0_5, -20, true), (V0_5, -3600, false), (V0_4, -20, false), (V0_4, -20, true)];
-    for case @ (version, seconds, restarts_all) in cases {
-        assert_eq!(values_after_outage(version, seconds, restarts_all), ["new", "new", "", ""], "{case:?}");
+    let cases = [(-20, false), (-20, true), (-3600, false)];
+    for case @ (seconds, restarts_all) in cases {
+        assert_eq!(values_after_outage(seconds, restarts_all), ["new", "new", "", ""], "{case:?}");
     }
-    let without_rule =
-        SafetyRule::HighWaterTimestamps.with_disabled(|| values_after_outage(V0_5, -20, false));
+    let without_rule = SafetyRule::HighWaterTimestamps.with_disabled(|| values_after_outage(-20, false));
     assert_eq!(without_rule, ["old", "new", "old", ""]);
 }
 
 /// The two writes of each key are on different sides of a network partition, with a correction between them.
 #[tokio::test(start_paused = true)]
 async fn later_write_wins_across_corrections_without_having_seen_the_earlier_one() {
-    let mut cluster = Cluster::new(V0_5).await;
+    let mut cluster = Cluster::new().await;
     for (key, seconds) in [("back", -3600), ("partly forward", 600), ("forward", 7200), ("slightly back", -5)]
     {
         cluster.isolate('a');
@@ -174,7 +169,7 @@ async fn later_write_wins_across_corrections_without_having_seen_the_earlier_one
 
 #[tokio::test(start_paused = true)]
 async fn later_write_wins_if_the_clocks_are_set_back_while_all_nodes_are_down() {
-    let mut cluster = Cluster::new(V0_5).await;
+    let mut cluster = Cluster::new().await;
     cluster.kill("c").await;
     for kind in KINDS {
         cluster.client('a', kind).put("key", "earlier").await.unwrap();
@@ -191,7 +186,7 @@ async fn later_write_wins_if_the_clocks_are_set_back_while_all_nodes_are_down() 
 
 #[tokio::test(start_paused = true)]
 async fn single_wrong_clock_does_not_win_after_a_correction() {
-    let mut cluster = Cluster::new(V0_5).await;
+    let mut cluster = Cluster::new().await;
     cluster.correct_clocks(-3600);
     cluster.wait_for_time("abc").await;
     cluster.kill("a").await;

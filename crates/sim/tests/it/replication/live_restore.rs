@@ -256,22 +256,3 @@ async fn restored_value_wins_over_a_delete_with_a_later_timestamp() {
     assert_eq!(restore(&a, file, &replacing("lww")).await.unwrap(), [Created]);
     assert_eq!(values(&a, "key").await, ["old"]);
 }
-
-#[tokio::test(start_paused = true)]
-async fn cluster_of_version_0_4_deletes_a_prefix_but_refuses_a_restore_and_an_erasure() {
-    let mut nodes = SimCluster::new(1);
-    let config = Config { listen: nodes.address("a"), ..quiet_config("a", 1, &[]) };
-    let level = ClusterVersion::V0_4.protocol_level();
-    let old = Box::pin(nodes.start_with(config.clone(), |it| it.tls.protocol_level = level)).await.unwrap();
-    old.init_cluster().await.unwrap();
-    nodes.stop("a").await.unwrap();
-    Box::pin(nodes.start(config)).await.unwrap();
-    let client = nodes.connect().unwrap()["a"].clone();
-    poll_until("the node serves writes", async || client.put("key", "old").await.is_ok()).await;
-    let hint = Some(RAISE_VERSION_HINT.to_owned());
-    let file = back_up(&client).await;
-    assert_eq!(client.delete_prefix("k", |_| ()).await.unwrap().deleted, 1);
-    assert_eq!(restore(&client, &file, &replacing("default")).await.unwrap_err().hint(), hint);
-    let erased = client.admin().erase(|_| ()).await;
-    assert_matches!(erased, Err(ErasureError::Request(error)) if error.hint() == hint);
-}

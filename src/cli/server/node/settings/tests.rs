@@ -1,4 +1,4 @@
-//! Tests of a node's settings, and of configuration files of earlier versions.
+//! Tests of a node's settings.
 
 use std::assert_matches;
 
@@ -66,50 +66,6 @@ fn every_documented_key_is_accepted() {
             };
             assert!(!error.contains("unknown field"), "{error}");
         }
-    }
-}
-
-#[test]
-fn file_of_0_2_0_with_every_key_equals_its_current_form() {
-    let old = include_str!("node-0.2.0.toml");
-    let line = |line: &str| match line.split_once(" = ") {
-        Some(("last-write-wins", _)) => "kind = 'lww'\n".to_owned(),
-        Some(("read-repair", "\"on\"")) => "read_repair = 'background'\n".to_owned(),
-        Some((key, value)) => format!("{} = {value}\n", key.replace('-', "_")),
-        None => format!("{line}\n"),
-    };
-    let upgraded = parse_config(old).unwrap();
-    assert_eq!(upgraded, settings(&String::from_iter(old.lines().map(line))));
-
-    // A preset excludes the other settings of the ring, and the replicas file does not exist.
-    let config = NodeSettings { preset: None, replicas: None, ..upgraded }.config().unwrap();
-    let bucket = |name| config.buckets.to_vec().into_iter().find(|bucket| bucket.name == name).unwrap();
-    assert_eq!(bucket("default").kind, BucketKind::Lww);
-    assert_eq!(bucket("page-views").read_policy.speculative_retry, Duration::from_millis(20));
-}
-
-#[test]
-fn last_write_wins_of_0_2_0_selects_the_kind_of_the_default_bucket() {
-    let buckets = |text: &str, variable| {
-        parse_config(&format!("name = 'a'\n{text}"))
-            .unwrap()
-            .with_last_write_wins(variable)
-            .config()
-            .map(|config| config.buckets)
-    };
-    assert_eq!(buckets("last-write-wins = false", false).unwrap(), buckets("", false).unwrap());
-    for (key, variable) in [("last-write-wins = true", false), ("", true), ("last-write-wins = false", true)]
-    {
-        let with_kind = |kind| buckets(&format!("{key}\nbuckets.default.kind = '{kind}'"), variable);
-        assert_eq!(with_kind("typed").unwrap(), buckets("kind = 'lww'", false).unwrap());
-        assert_matches!(with_kind("siblings"), Err(NodeCommandError::Buckets(_)));
-    }
-}
-
-#[test]
-fn both_spellings_of_a_key_are_rejected() {
-    for text in ["log-file = 'a'\nlog_file = 'b'", "last-write-wins = true\nkind = 'typed'"] {
-        assert!(parse_config(text).is_err(), "{text}");
     }
 }
 
