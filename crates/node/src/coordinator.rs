@@ -166,6 +166,7 @@ impl Coordinator {
         let never: Option<((), (), ())> = self.context.run_until_cancelled(all).await;
         debug_assert!(never.is_none());
         self.pending.lock().close();
+        self.busy_keys.clear();
     }
 
     /// Waits until the requests that have started so far have all their responses, or have left their hints. Checks after each `pause`.

@@ -62,6 +62,9 @@ pub trait WallClock: fmt::Debug + Send + Sync {
 pub trait SimulatedProcessor: fmt::Debug + Send + Sync {
     /// Waits for as long as the node needs for one request, after those that arrived earlier.
     fn serve(&self) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+
+    /// Waits for the requests of peers, which a real node serves in whole batches between those of its clients.
+    fn finish_batches(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 }
 
 /// Measures how long a node's thread has had no task to run. Background work adapts to that time.

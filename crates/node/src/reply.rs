@@ -298,14 +298,6 @@ impl ClientReply {
         charge.map(Some).ok_or_else(|| stream.gate.reject_watch())
     }
 
-    /// Takes the permit with which the request counts against its stream's limit. A client in this process has none.
-    pub(crate) const fn take_permit(&mut self) -> Option<OwnedSemaphorePermit> {
-        match self {
-            Self::Stream(reply) => reply.permit.take(),
-            Self::InProcess { .. } => None,
-        }
-    }
-
     /// Releases the request's permit and waits until the client disconnects. This method is meant for long-running
     /// read-only requests, whose number only their memory limits.
     pub(crate) async fn release_and_wait_closed(&mut self) {

@@ -56,7 +56,7 @@ use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
 use crate::coordinator::outcomes::Responder;
 use crate::coordinator::{ClientGet, Coordinator};
-use crate::gate::{Deadline, Gate, QueuedRequest, Rejection, TimeSlice};
+use crate::gate::{Deadline, Gate, QueuedRequest, Rejection};
 use crate::registers::{RegisterService, is_paxos_tag};
 use crate::repair::{RepairService, anti_entropy};
 use crate::replica::{Replica, ReplicaHandler};
@@ -145,9 +145,8 @@ impl StreamService for NodeService {
         self: &Arc<Self>,
         batch: Drain<'_, ReceivedRequest>,
         replies: ReplyBatch<'_>,
-        slice: &mut TimeSlice,
     ) -> Option<()> {
-        self.serve_peer_requests(batch, replies, slice).await
+        self.serve_peer_requests(batch, replies).await
     }
 
     fn submit_client_request(&self, request: Request, reply: ClientReply) {

@@ -13,6 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+/// The longest time for which the requests of peers pass one request of a client.
+const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
+
 #[derive(Debug)]
 pub(crate) struct Processor {
     /// The service time without a slowdown. It may be zero.
@@ -103,6 +106,16 @@ impl SimulatedProcessor for Processor {
             {
                 let old = std::mem::replace(&mut service_time, *speed.service_time.lock());
                 end = rescale(end, old, service_time);
+            }
+        })
+    }
+
+    fn finish_batches(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        let limit = Instant::now() + BATCH_TIME_MAX;
+        let next_check = move || Some(self.busy.lock().end.min(limit)).filter(|&end| end > Instant::now());
+        Box::pin(async move {
+            while let Some(end) = next_check() {
+                self.timer.sleep_until(end).await;
             }
         })
     }

@@ -135,7 +135,7 @@ impl ApiCall {
     /// Returns the part of `timeout` that the wait for the connection's turn has left. Fails if that wait has taken half of the
     /// timeout, or over a second.
     ///
-    /// Like the node's gate, the method delays a rejection until three quarters of the timeout. The clients would otherwise send
+    /// The method delays a rejection until three quarters of the timeout. The clients would otherwise send
     /// their next requests so soon that every connection waited too long for its turn.
     pub(crate) async fn remaining(&self, timeout: Duration) -> Result<Duration, Problem> {
         let wait = self.age.turn_wait;

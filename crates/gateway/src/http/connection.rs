@@ -24,10 +24,10 @@ use super::call::{HandlerFuture, RequestSource};
 use super::problem::{Code, Problem};
 use super::{cors, routes};
 use crate::shared::ByteStream;
-use crate::shared::backlog::{Backlog, BacklogReader, InputAge};
+use crate::shared::backlog::{Backlog, BacklogReader};
 use crate::shared::limits::{
-    CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, RESERVED_PATHS, RETRY_DELAY,
-    SHUTDOWN_GRACE, STREAMS_MAX, TRANSFER_TIMEOUT,
+    CANCELLED_MAX, ConnectionClass, HEAD_BYTES_MAX, HEAD_TIMEOUT, RESERVED_PATHS, SHUTDOWN_GRACE,
+    STREAMS_MAX, TRANSFER_TIMEOUT,
 };
 use crate::shared::state::GatewayState;
 
@@ -49,8 +49,6 @@ struct ConnectionActivity {
     /// The number of requests that the client has cancelled recently. They free their HTTP/2 streams for new
     /// requests, but the cluster still works on them.
     cancelled: usize,
-    /// When the last `overloaded` response was ready.
-    overloaded_at: Option<Instant>,
 }
 
 /// A guard that counts a response as in flight.
@@ -68,12 +66,8 @@ pub(crate) async fn serve(
     class: ConnectionClass,
     stream: Box<dyn ByteStream>,
 ) {
-    let activity = Mutex::new(ConnectionActivity {
-        in_flight: 0,
-        last_response_at: Instant::now(),
-        cancelled: 0,
-        overloaded_at: None,
-    });
+    let activity =
+        Mutex::new(ConnectionActivity { in_flight: 0, last_response_at: Instant::now(), cancelled: 0 });
     let (reader, writer) = tokio::io::split(stream);
     let reader = BacklogReader::new(reader);
     let memory = gateway.settings.memory.open_account("http", client_ip);
@@ -124,7 +118,6 @@ impl PendingResponse {
         let is_head = request.method() == Method::HEAD;
         let started_at = Instant::now();
         let age = self.connection.backlog.age();
-        let overloaded_until = self.connection.earliest_overloaded_response(age);
         let (route, handler_future): (_, HandlerFuture) =
             match self.connection.rejection(request.uri().path()) {
                 None => {
@@ -139,12 +132,6 @@ impl PendingResponse {
             };
         async move {
             let response = handler_future.await.unwrap_or_else(Problem::into_response);
-            if response.extensions().get() == Some(&Code::Overloaded) {
-                if let Some(until) = overloaded_until {
-                    Box::pin(self.connection.gateway.stop.run_until_cancelled(sleep_until(until))).await;
-                }
-                self.connection.activity.lock().overloaded_at = Some(Instant::now());
-            }
             let latency = *self.ready_at.insert(Instant::now()) - started_at;
             if response.status() == StatusCode::SERVICE_UNAVAILABLE {
                 self.connection.backlog.record_failure();
@@ -167,15 +154,6 @@ impl HttpConnection {
         }
         (self.activity.lock().cancelled >= CANCELLED_MAX)
             .then(|| Problem::new(Code::TooMuch, "too many requests were canceled on this connection"))
-    }
-
-    /// Enforces `Retry-After`: returns the time before which a request of this `age` is not rejected as `overloaded`, if the
-    /// client has sent it too soon after such a rejection. The node can delay a rejection only within the request's timeout, so
-    /// clients with short timeouts could otherwise keep the node busy with rejections.
-    fn earliest_overloaded_response(&self, age: InputAge) -> Option<Instant> {
-        let overloaded_at = self.activity.lock().overloaded_at?;
-        let is_too_soon = overloaded_at < age.began_at && age.began_at < overloaded_at + RETRY_DELAY;
-        is_too_soon.then(|| age.began_at + RETRY_DELAY)
     }
 
     /// Applies the handling that all responses share: `HEAD`, memory accounting and common headers.

@@ -283,7 +283,6 @@ impl IntoResponse for Problem {
             _ => None,
         };
         response.headers_mut().extend(header);
-        response.extensions_mut().insert(self.code);
         response
     }
 }

@@ -67,9 +67,6 @@ impl RequestHandler for FakeNode {
                 });
                 return receiver;
             }
-            Request::Get { key, .. } if key == "busy" => {
-                Response::Error(ErrorResponse::overloaded("a backlog"))
-            }
             Request::Get { options, .. } if options.strict => {
                 Response::Error(ErrorResponse::invalid("the cause").with_hint("the remedy"))
             }
@@ -320,28 +317,6 @@ async fn error_responses_have_the_right_status_and_outcome() {
     ] {
         let response = send_request(&gateway(false), line, header).await;
         assert!(response.0 == status && response.1.contains(expected_text), "{line}: {response:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_the_rejection_of_a_request_that_ignores_retry_after_is_delayed() {
-    let (mut stream, _server_task) = connect(&gateway(false), 1, "").await;
-    // Each step has a pause, the key and the number of the pipelined requests, and the time until their responses.
-    for (pause_ms, key, count, expected_ms) in [
-        (0, "busy", 3, 0),
-        (10, "other", 1, 0),
-        (10, "busy", 1, 1000),
-        (10, "busy", 3, 1000),
-        (1000, "busy", 1, 0),
-    ] {
-        sleep(Duration::from_millis(pause_ms)).await;
-        let sent_at = Instant::now();
-        let requests = format!("GET /v1/buckets/b/keys/{key} HTTP/1.1\r\n\r\n").repeat(count);
-        stream.write_all(requests.as_bytes()).await.unwrap();
-        for _ in 0..count {
-            while stream.read_u8().await.unwrap() != b'}' {}
-        }
-        assert_eq!(sent_at.elapsed().as_millis(), expected_ms, "{count} of {key} after {pause_ms} ms");
     }
 }
 

@@ -53,7 +53,6 @@ impl Deadline {
     }
 
     /// Returns the last instant at which the request may continue after a wait that can exceed its estimate, such as one for the disk.
-    /// A delayed rejection is also sent by then.
     pub(crate) fn latest_resume(self) -> Instant {
         self.arrived_at + self.timeout * 3 / 4
     }

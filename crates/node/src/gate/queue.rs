@@ -161,15 +161,14 @@ impl<T> FairQueue<T> {
         Some(request)
     }
 
-    /// Removes a request whose latest start has passed, and returns it with its number. The request does not use up the turn of
-    /// its lane.
-    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<(u64, Box<T>)> {
+    /// Removes a request whose latest start has passed. The request does not use up the turn of its lane.
+    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<Box<T>> {
         let &(_, rank, lane) = self.latest_starts.first().filter(|(latest_start, ..)| *latest_start < now)?;
         let (request, remaining) = self.remove(lane, rank)?;
         if remaining == 0 {
             self.turns.retain(|&other| other != lane);
         }
-        Some((rank.1, request))
+        Some(request)
     }
 
     /// Returns true if the queue is empty, and then forgets the measured rate.
@@ -261,7 +260,7 @@ mod tests {
         assert!(test.queue.pop_expired(test.now).is_none());
         assert_eq!(test.serve(1), "x");
         let expired = std::iter::from_fn(|| test.queue.pop_expired(test.now));
-        assert_eq!(String::from_iter(expired.map(|(_, key)| *key)), "ab");
+        assert_eq!(String::from_iter(expired.map(|key| *key)), "ab");
         assert_eq!(test.serve(10), "yaz");
     }
 

@@ -4,7 +4,6 @@
 //! as it arrives, and responds at the end of the offer with its own states of the keys that still differ.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;

@@ -21,7 +21,7 @@ use crate::cluster::time_sync;
 use crate::cluster::wire::{PeerRequest, PeerResponse, ScanRequest};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
-use crate::gate::{Deadline, QueuedRequest, REQUEST_OVERHEAD_BYTES, SLOW_DISK, TimeSlice};
+use crate::gate::{Deadline, QueuedRequest, REQUEST_OVERHEAD_BYTES, SLOW_DISK};
 use crate::prefetch::ParkedRequest;
 use crate::registers::state_transfer;
 use crate::repair::{anti_entropy, reclamation};
@@ -48,7 +48,6 @@ impl NodeService {
         self: &Arc<Self>,
         batch: Drain<'_, ReceivedRequest>,
         mut replies: ReplyBatch<'_>,
-        slice: &mut TimeSlice,
     ) -> Option<()> {
         replies.wait_for_capacity().await;
         self.peers.rpcs_received.add(batch.len() as u64);
@@ -68,7 +67,7 @@ impl NodeService {
             }
             // A forwarded put takes its turn in the gate's queue.
             if !matches!(request, PeerRequest::Coordinate(..)) {
-                self.listeners.gate.take_peer_turn(arrived_at, slice).await;
+                self.listeners.gate.simulate_peer_service().await;
                 replies.stream.frames.wait_for_large_capacity(BACKPRESSURE_MAX).await;
             }
             match self.park_peer_request(&request) {

@@ -23,7 +23,7 @@ use tracing::Instrument;
 
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
-use crate::gate::{Deadline, Gate, TimeSlice};
+use crate::gate::{Deadline, Gate};
 use crate::reply::{ClientReply, ReadRepeater, RepeatableRead, ReplyBatch, ResponseStream};
 use crate::tracer::MessageTap;
 use crate::transport::endpoint::{Endpoint, apply_peer_limits};
@@ -56,7 +56,6 @@ pub(crate) trait StreamService: ReadRepeater + 'static {
         self: &Arc<Self>,
         batch: Drain<'_, ReceivedRequest>,
         replies: ReplyBatch<'_>,
-        slice: &mut TimeSlice,
     ) -> impl Future<Output = Option<()>> + Send;
     /// Passes a client's request to the gate. The response goes to `reply`, immediately or later.
     fn submit_client_request(&self, request: Request, reply: ClientReply);
@@ -306,17 +305,15 @@ async fn read_requests<S: StreamService>(
         return Some(body.clone());
     }
     let mut batch = Vec::new();
-    let mut slice = TimeSlice::begin();
     loop {
         inbox.take_batch(permits.available_permits().clamp(1, BATCH_MAX), &mut batch);
-        let has_more = batch.len() == BATCH_MAX;
         let dispatch = async {
             let acquired = permits.clone().acquire_many_owned(batch.len().try_into().ok()?).await.ok()?;
             stream.queues.requests.record(REQUESTS_PER_STREAM_MAX - permits.available_permits());
             stream.update_round_trip();
             let replies = ReplyBatch::new(stream, acquired);
             match requester {
-                Requester::Peer => service.dispatch_peer_batch(batch.drain(..), replies, &mut slice).await,
+                Requester::Peer => service.dispatch_peer_batch(batch.drain(..), replies).await,
                 Requester::Client(principal) => {
                     submit_client_requests(service, principal, batch.drain(..), replies, stalls).await
                 }
@@ -328,9 +325,6 @@ async fn read_requests<S: StreamService>(
             never = inbox.read_ahead() => match never {},
         }
         inbox.peek().await?;
-        if !has_more {
-            slice = TimeSlice::begin();
-        }
     }
 }
 

@@ -13,13 +13,10 @@ use chinwag_client::backup::{
     ClusterBackupReader, LiveRestoreOptions, LiveRestorePlan, RestoredKey, TransferError,
 };
 use chinwag_client::typed::Expiry;
-use chinwag_client::{Client, Consistency, ErasureError, KeySelector};
-use chinwag_node::Config;
+use chinwag_client::{Client, Consistency, KeySelector};
 use chinwag_node::membership::Partitions;
-use chinwag_node::topology::{ClusterVersion, RAISE_VERSION_HINT};
-use chinwag_sim::SimCluster;
 
-use crate::support::{RestartableCluster, SmallCluster, TestNet, delete, poll_until, quiet_config, values};
+use crate::support::{RestartableCluster, SmallCluster, TestNet, delete, values};
 
 const MINUTE: Duration = Duration::from_mins(1);
 

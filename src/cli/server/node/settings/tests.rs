@@ -1,7 +1,5 @@
 //! Tests of a node's settings.
 
-use std::assert_matches;
-
 use chinwag_observer::spec::ExperimentFile;
 
 use super::*;
