@@ -247,7 +247,7 @@ async fn slow_replica_keeps_a_short_backlog_and_its_rejections_change_nothing() 
     let client = cluster.client("a");
     let get = async |_| drop(client.get("small").await.unwrap());
     assert!(beside(1, get, slowest_small_get(&client, 20)).await < Duration::from_millis(10));
-    let rejected = cluster.client("c").put("rejected", "1").timeout(Duration::from_secs(1)).await;
+    let rejected = cluster.client("c").put("rejected", "1").timeout(Duration::from_millis(100)).await;
     assert_eq!(rejected.unwrap_err().code(), ErrorCode::Overloaded);
     sleep(Duration::from_secs(4)).await;
     let client = client.consistency(Consistency::All);
