@@ -105,7 +105,7 @@ class BaseClient:
         self._strict = False
         self._session: _Session | None = None
         # The buckets that have rejected an Idempotency-Key, each with whether the write was a list of
-        # operations. A siblings bucket rejects only those.
+        # operations. A siblings bucket rejects only those, and the other kinds treat all writes alike.
         self._non_idempotent_writes: set[tuple[str, bool]] = set()
 
     def bucket(self, name: str) -> Self:
@@ -294,7 +294,8 @@ def _headers(client: BaseClient, call: ApiCall) -> dict[str, str]:
     )
     if client._session:
         headers["Chinwag-Session"] = client._session.token
-    is_rejected = (client._bucket, call.is_operation_list) in client._non_idempotent_writes
+    rejected = client._non_idempotent_writes
+    is_rejected = (client._bucket, False) in rejected or (client._bucket, call.is_operation_list) in rejected
     if call.idempotency_key and (call.idempotency_key.is_required or not is_rejected):
         headers["Idempotency-Key"] = call.idempotency_key.header
     return headers
