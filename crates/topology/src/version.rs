@@ -100,8 +100,8 @@ impl UnsupportedVersion {
     pub fn hint(&self) -> Option<String> {
         let oldest = ClusterVersion::OLDEST;
         Some(format!(
-            "run release {oldest} on all nodes, including this one, until `chinwag cluster upgrade` has raised the \
-             cluster version to {oldest}; then upgrade to this release"
+            "upgrade all nodes, including this one, through each release up to {oldest}, and run `chinwag cluster upgrade` \
+             after each; then upgrade to this release"
         ))
     }
 }

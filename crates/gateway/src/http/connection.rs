@@ -10,6 +10,7 @@ use axum_core::body::Body;
 use axum_core::response::{IntoResponse, Response};
 use chinwag_protocol::memory::{ClientIp, MemoryAccount, SMALL_BYTES};
 use futures_util::{StreamExt, stream};
+use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Incoming};
 use hyper::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, X_CONTENT_TYPE_OPTIONS};
 use hyper::http::{HeaderValue, Method, Request, StatusCode, Version};
@@ -17,6 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 use tower::ServiceBuilder;
 
@@ -118,6 +120,7 @@ impl PendingResponse {
         let is_head = request.method() == Method::HEAD;
         let started_at = Instant::now();
         let age = self.connection.backlog.age();
+        let (request, mut body_end) = watch_body(request);
         let (route, handler_future): (_, HandlerFuture) =
             match self.connection.rejection(request.uri().path()) {
                 None => {
@@ -125,13 +128,17 @@ impl PendingResponse {
                     routes::dispatch(
                         gateway,
                         RequestSource { host: *client_ip, memory: memory.clone(), age },
-                        request.map(Body::new),
+                        request,
                     )
                 }
                 Some(problem) => (None, Box::pin(ready(Err(problem)))),
             };
         async move {
-            let response = handler_future.await.unwrap_or_else(Problem::into_response);
+            let mut response = handler_future.await.unwrap_or_else(Problem::into_response);
+            // Hyper may close a connection with an unread body, and the client's next request would get no response.
+            if body_end.as_mut().is_some_and(|end| end.try_recv().is_err()) {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
             let latency = *self.ready_at.insert(Instant::now()) - started_at;
             if response.status() == StatusCode::SERVICE_UNAVAILABLE {
                 self.connection.backlog.record_failure();
@@ -141,6 +148,16 @@ impl PendingResponse {
             Ok(response)
         }
     }
+}
+
+/// Returns `request` and, if it has a body in HTTP/1, a channel that receives a message once that body has been read.
+fn watch_body(request: Request<Incoming>) -> (Request<Body>, Option<oneshot::Receiver<()>>) {
+    if request.version() == Version::HTTP_2 || request.body().is_end_stream() {
+        return (request.map(Body::new), None);
+    }
+    let (sender, receiver) = oneshot::channel();
+    let on_end = async move { sender.send(()).ok().and(None) };
+    (request.map(|body| Body::new(body.with_trailers(on_end))), Some(receiver))
 }
 
 impl HttpConnection {

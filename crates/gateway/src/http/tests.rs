@@ -321,6 +321,27 @@ async fn error_responses_have_the_right_status_and_outcome() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_response_that_leaves_the_body_unread_closes_the_connection() {
+    for (line, rest, closes) in [
+        ("PUT /v1/buckets/b/keys/k", "Content-Length: 1\r\n\r\nv", false),
+        ("PUT /v1/buckets/b/keys/k", "Transfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n", false),
+        ("GET /unknown", "\r\n", false),
+        ("PUT /unknown", "Content-Length: 1\r\n\r\n", true),
+        ("PUT /v1/buckets/b/keys/k?unknown", "Content-Length: 1\r\n\r\n", true),
+        ("PUT /v1/buckets/b/keys/k", "Content-Length: 100000000\r\n\r\n", true),
+    ] {
+        let mut response = String::new();
+        let (mut stream, _server_task) =
+            connect(&gateway(false), 1, &format!("{line} HTTP/1.1\r\n{rest}")).await;
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(
+            response.starts_with("HTTP/1.1") && response.contains("connection: close") == closes,
+            "{line}: {response}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn batch_starts_no_item_after_its_timeout() {
     let put = format!(r#"{{"key": "slow", "value": "{}"}}"#, "a".repeat(2048));
     for (path, item) in [("get", r#""slow""#), ("put", &put)] {
