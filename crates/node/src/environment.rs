@@ -64,7 +64,11 @@ pub trait SimulatedProcessor: fmt::Debug + Send + Sync {
     fn serve(&self) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
     /// Waits for the requests of peers, which a real node serves in whole batches between those of its clients.
-    fn finish_batches(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
+    /// Calls `after_each` whenever one of them has ended.
+    fn finish_batches<'a>(
+        &'a self,
+        after_each: &'a (dyn Fn() + Sync),
+    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 }
 
 /// Measures how long a node's thread has had no task to run. Background work adapts to that time.

@@ -217,11 +217,10 @@ impl Gate {
     }
 
     /// Passes each queued request to `serve` when its turn has come, or else to `reject`. Never returns.
-    pub(crate) async fn run(&self, serve: impl Fn(QueuedRequest), reject: impl Fn(Rejection)) {
+    pub(crate) async fn run(&self, serve: impl Fn(QueuedRequest), reject: impl Fn(Rejection) + Sync) {
+        let reject_expired = || std::iter::from_fn(|| self.pop_expired()).for_each(&reject);
         loop {
-            while let Some(rejection) = self.pop_expired() {
-                reject(rejection);
-            }
+            reject_expired();
             let slice_end = Instant::now() + TIME_SLICE;
             while let Some(request) = self.pop_before(slice_end) {
                 match self.simulate_service(&request).await {
@@ -229,7 +228,7 @@ impl Gate {
                     Err(error) => reject((request, error)),
                 }
                 if let Some(processor) = &self.processor {
-                    processor.finish_batches().await;
+                    processor.finish_batches(&reject_expired).await;
                 }
             }
             if Instant::now() >= slice_end {

@@ -110,12 +110,16 @@ impl SimulatedProcessor for Processor {
         })
     }
 
-    fn finish_batches(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+    fn finish_batches<'a>(
+        &'a self,
+        after_each: &'a (dyn Fn() + Sync),
+    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         let limit = Instant::now() + BATCH_TIME_MAX;
         let next_check = move || Some(self.busy.lock().end.min(limit)).filter(|&end| end > Instant::now());
         Box::pin(async move {
             while let Some(end) = next_check() {
                 self.timer.sleep_until(end).await;
+                after_each();
             }
         })
     }
