@@ -195,11 +195,11 @@ def over_quic(cluster: ScaleCluster, cores: float, rate: float | None) -> Counte
         labels = [f'request="put",outcome="{outcome}"' for outcome in ("ok", "unknown")]
         return sum(node.metric("requests_total", label) for node in cluster.nodes.values() for label in labels)
 
-    flags = f"--rate {rate:.0f}" if rate else f"--clients {CAPACITY_CLIENTS}"
+    flags = f"--rate {rate:.0f} --connections 16" if rate else f"--clients {CAPACITY_CLIENTS}"
     bench(cluster, "--rate 1", 1)
     before = started()
     with limited_cpu(cluster, cores):
-        result = bench(cluster, f"--reads 0 --connections 16 {flags}", TIMEOUT_SECONDS + SECONDS)
+        result = bench(cluster, f"--reads 0 {flags}", TIMEOUT_SECONDS + SECONDS)
     ok = result["per_second"] * SECONDS
     return Counter(ok=ok, unknown=ok * ((started() - before) / max(result["succeeded"], 1) - 1))
 
