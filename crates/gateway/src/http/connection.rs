@@ -134,16 +134,17 @@ impl PendingResponse {
                 Some(problem) => (None, Box::pin(ready(Err(problem)))),
             };
         async move {
-            let mut response = handler_future.await.unwrap_or_else(Problem::into_response);
+            let response = handler_future.await.unwrap_or_else(Problem::into_response);
             // Hyper may close a connection with an unread body, and the client's next request would get no response.
-            if body_end.as_mut().is_some_and(|end| end.try_recv().is_err()) {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            }
+            let has_unread_body = body_end.as_mut().is_some_and(|end| end.try_recv().is_err());
             let latency = *self.ready_at.insert(Instant::now()) - started_at;
             if response.status() == StatusCode::SERVICE_UNAVAILABLE {
                 self.connection.backlog.record_failure();
             }
-            let response = self.connection.finish(response, version, is_head);
+            let mut response = self.connection.finish(response, is_head);
+            if version != Version::HTTP_2 && (has_unread_body || self.connection.serves_no_more()) {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
             self.connection.gateway.metrics.record_response(route, latency, response.status());
             Ok(response)
         }
@@ -173,9 +174,13 @@ impl HttpConnection {
             .then(|| Problem::new(Code::TooMuch, "too many requests were canceled on this connection"))
     }
 
+    /// Returns true if an HTTP/1 connection is to end after its current response.
+    fn serves_no_more(&self) -> bool {
+        self.class == ConnectionClass::Reserved || self.gateway.stop.is_cancelled()
+    }
+
     /// Applies the handling that all responses share: `HEAD`, memory accounting and common headers.
-    fn finish(self: &Arc<Self>, mut response: Response, version: Version, is_head: bool) -> Response {
-        let is_multiplexed = version == Version::HTTP_2;
+    fn finish(self: &Arc<Self>, mut response: Response, is_head: bool) -> Response {
         let length = response.body().size_hint().exact();
         if is_head {
             let length = length.filter(|_| response.status() != StatusCode::NOT_MODIFIED);
@@ -188,9 +193,6 @@ impl HttpConnection {
         // steal a token.
         response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
-        if !is_multiplexed && (self.class == ConnectionClass::Reserved || self.gateway.stop.is_cancelled()) {
-            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-        }
         response
     }
 

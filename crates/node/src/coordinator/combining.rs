@@ -84,18 +84,18 @@ impl BusyKeys {
 
     /// Drops all waiting requests, because the node stops.
     pub(super) fn clear(&self) {
-        self.0.lock().clear();
+        self.0.lock().values_mut().for_each(|busy| busy.turns.drop_waiting());
     }
 
-    /// Calls `change` if `key` is busy, and forgets the key if it is then unused.
-    fn update<T>(&self, key: &StoreKey, change: impl FnOnce(&mut BusyKey) -> T) -> Option<T> {
+    /// Calls `change` with the entry of `key`, which is new if the key is not busy. Forgets the key if it is then unused.
+    fn update<T>(&self, key: &StoreKey, change: impl FnOnce(&mut BusyKey) -> T) -> T {
         let mut keys = self.0.lock();
-        let busy = keys.get_mut(key)?;
+        let busy = keys.entry(key.clone()).or_default();
         let result = change(busy);
         if busy.turns.is_unused() {
             keys.remove(key);
         }
-        Some(result)
+        result
     }
 }
 
@@ -246,17 +246,15 @@ impl Coordinator {
         key: &StoreKey,
         add: impl FnOnce(&mut KeyTurns<WaitingPut, WaitingGet>) -> T,
     ) -> T {
-        let mut keys = self.busy_keys.0.lock();
-        let BusyKey { turns, rescheduled } = keys.entry(key.clone()).or_default();
-        let had_turns = turns.next_turn_at().is_some();
-        let result = add(turns);
-        if turns.is_unused() {
-            keys.remove(key);
-        } else if !had_turns
-            && turns.next_turn_at().is_some()
+        let (result, begun) = self.busy_keys.update(key, |BusyKey { turns, rescheduled }| {
+            let had_turns = turns.next_turn_at().is_some();
+            let result = add(turns);
+            (result, turns.next_turn_at().filter(|_| !had_turns).map(|_| rescheduled.clone()))
+        });
+        if let Some(rescheduled) = begun
             && let Some(this) = self.this.upgrade()
         {
-            let (key, rescheduled) = (key.clone(), rescheduled.clone());
+            let key = key.clone();
             let task = async move {
                 _ = this.context.run_until_cancelled(this.serve_turns(&key, &rescheduled)).await
             };
@@ -266,9 +264,8 @@ impl Coordinator {
     }
 
     /// Starts the waiting requests of a key in turns, until no further turn is scheduled.
-    async fn serve_turns(&self, key: &StoreKey, rescheduled: &Notify) -> Option<()> {
-        loop {
-            let due = self.busy_keys.update(key, |busy| busy.turns.next_turn_at())??;
+    async fn serve_turns(&self, key: &StoreKey, rescheduled: &Notify) {
+        while let Some(due) = self.busy_keys.update(key, |busy| busy.turns.next_turn_at()) {
             if due <= Instant::now() {
                 // The requests that have already arrived join the turn.
                 yield_now().await;
@@ -277,7 +274,7 @@ impl Coordinator {
             }
             let take =
                 |BusyKey { turns, .. }: &mut BusyKey| (turns.take_turn(Instant::now()), turns.next_turn_at());
-            let (Turn { late_writes, gets, writes }, next_turn_at) = self.busy_keys.update(key, take)?;
+            let (Turn { late_writes, gets, writes }, next_turn_at) = self.busy_keys.update(key, take);
             for write in late_writes {
                 let error = ErrorResponse::overloaded("too many writes wait for this key")
                     .with_hint("retry after a short delay, or divide the value among several keys");
@@ -285,7 +282,10 @@ impl Coordinator {
             }
             gets.into_iter().for_each(|group| self.start_shared(group));
             writes.into_iter().for_each(|group| self.start_combined(group));
-            next_turn_at?;
+            // A request that has arrived since then has its own task.
+            if next_turn_at.is_none() {
+                break;
+            }
         }
     }
 

@@ -161,6 +161,11 @@ impl<W: WaitingRequest, G: WaitingRequest> KeyTurns<W, G> {
         Turn { late_writes, gets, writes }
     }
 
+    /// Drops the waiting requests, and cancels the next turn.
+    pub(super) fn drop_waiting(&mut self) {
+        *self = Self { groups_in_flight: self.groups_in_flight, ..Self::default() };
+    }
+
     pub(super) const fn has_waiting_writes(&self) -> bool {
         !self.writes.is_empty()
     }

@@ -38,12 +38,7 @@ impl NodeService {
     pub(in crate::service) async fn cluster_links(&self) -> ClusterLinks {
         let view = self.peers.view();
         let members = || view.configuration.current_members();
-        let reports = self
-            .collect_links(
-                members().filter(|&node| view.is_reachable(node)).collect(),
-                LinkCheck::LastMeasured,
-            )
-            .await;
+        let reports = self.collect_links(self.reachable_members(&view), LinkCheck::LastMeasured).await;
         let row = |from| {
             members().filter(|&to| to != from).map(|to| (view.name(to), reports.between(from, to))).collect()
         };
