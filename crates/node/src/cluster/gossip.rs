@@ -368,11 +368,13 @@ impl GossipTask {
     }
 
     /// Tells the state machine to stop reconnecting to nodes that are down and no longer in the
-    /// configuration.
+    /// configuration. Such a node may be running, so a node that has just started first waits for its response.
     fn forget_former_members(&mut self) {
         let view = self.peers.view();
-        for (&member, _) in view.configuration.members().iter().filter(|(_, entry)| entry.has_departed()) {
-            self.feed(SwimInput::MemberRemoved(member));
+        for (&member, entry) in view.configuration.members() {
+            if entry.has_departed() && !view.is_reachable(member) {
+                self.feed(SwimInput::MemberRemoved(member));
+            }
         }
     }
 

@@ -117,6 +117,25 @@ async fn removed_node_rejoins_with_a_new_disk_and_an_unchanged_generation() {
 }
 
 #[cfg(feature = "long")]
+#[tokio::test(start_paused = true)]
+async fn restarted_node_does_not_announce_that_a_running_former_member_has_left() {
+    let generation = async |cluster: &ScriptedCluster| {
+        let members = cluster.client('f').members().await.unwrap();
+        members.into_iter().find(|member| member.name == "f").unwrap().generation
+    };
+    let mut cluster = ScriptedCluster::new(false).await;
+    cluster.crash("f").await;
+    cluster.change("", "", "f").await;
+    cluster.start("f").await;
+    let before = generation(&cluster).await;
+    for node in ["b", "c", "d"] {
+        cluster.nodes.stop(node).await.unwrap();
+        cluster.start(node).await;
+    }
+    assert_eq!(generation(&cluster).await, before);
+}
+
+#[cfg(feature = "long")]
 #[test]
 fn reads_do_not_wait_for_a_move() {
     assert_rules_needed(&[SafetyRule::ReadOldUntilSwitch], async |cluster| {
