@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use chinwag_client::MaxStaleness;
 use chinwag_client::admin::{BucketKind, BucketSettings, ReplicationChange, RingChange};
 use chinwag_client::client::quic_config;
-use chinwag_client::typed::Expiry;
+use chinwag_client::typed::TypedOp;
 use chinwag_client::{Consistency, EndpointKind, KeySelector, OperationId};
 use chinwag_protocol::auth::{AccessRequest, AnnouncedChange, Announcement, PolicyChange};
 use chinwag_protocol::bulk::{Bucket, BucketRef, BulkRequest, ExportRequest, ImportRequest};
@@ -15,9 +14,10 @@ use chinwag_protocol::codec;
 use chinwag_protocol::erasure::{ErasureRequest, ErasureStep};
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::listing::{ChangesRequest, CompareRequest, Coverage, ListRequest, PollRequest};
-use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
 use chinwag_protocol::wire::{
-    ErrorCode, Mutation, PutRequest, RepairScope, Request, RequestOptions, Response,
+    BucketRequest, ClusterRequest, ErrorCode, KeyRequest, KeysRequest, NodeRequest, ReadRequest,
+    ReadSelection, RepairScope, Request, RequestOptions, Response, RoutingRequest, TimedResponse,
+    WriteRequest,
 };
 use serde_json::{Value, json};
 
@@ -118,80 +118,52 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
     let consistency = Consistency::One;
     let timeout_ms = 5000;
     let options = RequestOptions { consistency, strict: false, timeout_ms, trace: None, staleness: false };
-    let get = |accept_loss| Request::Get {
-        entries: Vec::new(),
-        bucket: bucket(),
-        key: key(),
-        options,
-        local: false,
-        max_staleness: MaxStaleness::Off,
-        include_metadata: false,
-        session: None,
-        accept_loss,
-    };
-    let register = |operation| {
-        let bucket = Some("register".to_owned());
-        Request::Register(RegisterRequest {
-            bucket,
-            key: key(),
-            operation,
-            expiry: Expiry::Never,
-            timeout_ms,
-            session: None,
-        })
+    let read = |selection| ReadRequest::new(bucket(), key(), selection, options);
+    let get = |accept_loss| {
+        ReadRequest { accept_loss, ..read(ReadSelection::Versions { entries: Vec::new() }) }.into()
     };
     let id = OperationId { created_at_us: 1, client: 1 };
-    let update = RegisterUpdate {
-        id,
-        acked_before_us: 0,
-        expect: None,
-        value: None,
-        expires_at_ms: None,
-        dependencies: Bytes::new(),
-    };
-    let mutation = Mutation::Put { value: None, context: None, expiry: None, idempotency_key: None };
     let coverage = || Coverage { bucket: bucket(), consistency, timeout_ms };
     let list = |prefix| ListRequest { coverage: coverage(), prefix, after: Bytes::new(), limit: 1 };
     let changes = |keys| ChangesRequest { coverage: coverage(), keys, after: BTreeMap::new(), wait_ms: 0 };
     let watch = |keys| {
-        Request::Poll(
+        KeysRequest::Poll(
             PollRequest { changes: changes(keys), unverified: [].into(), avoided: [].into(), epoch: 0 }
                 .into(),
         )
+        .into()
     };
     let compare = |prefix| {
-        Request::Compare(
+        KeysRequest::Compare(
             CompareRequest { page: list(prefix), offsets: [].into(), unverified: [].into() }.into(),
         )
+        .into()
     };
     vec![
         (ReadKey, get(false)),
         (Admin, get(true)),
+        (WriteKey, WriteRequest::new(bucket(), key(), vec![TypedOp::Delete], options).into()),
         (
             WriteKey,
-            Request::Put(PutRequest { bucket: bucket(), key: key(), mutation, options, session: None }),
-        ),
-        (
-            WriteKey,
-            Request::Announce(
+            KeysRequest::Announce(
                 Announcement {
                     change: AnnouncedChange::DeletePrefix,
                     bucket: "lww".to_owned(),
                     prefix: key(),
                 }
                 .into(),
-            ),
+            )
+            .into(),
         ),
-        (WriteKey, Request::Sync { bucket: "lww".to_owned(), prefix: key(), age_ms: 0 }),
-        (ReadKey, Request::Locate { bucket: bucket(), key: key() }),
-        (ReadKey, register(RegisterOperation::Read)),
-        (WriteKey, register(RegisterOperation::RegisterUpdate(update))),
-        (WriteKey, register(RegisterOperation::Resolve(id))),
-        (WriteKey, register(RegisterOperation::GarbageCollect)),
-        (ReadKey, Request::List(list(key()))),
-        (ReadKey, Request::ListConflicts(list(key()))),
-        (ReadBucket, Request::List(list("eu".into()))),
-        (ReadBucket, Request::ListConflicts(list("eu".into()))),
+        (WriteKey, KeysRequest::Sync { bucket: "lww".to_owned(), prefix: key(), age_ms: 0 }.into()),
+        (ReadKey, RoutingRequest::Locate { bucket: bucket(), key: key() }.into()),
+        (ReadKey, read(ReadSelection::Register).into()),
+        (ReadKey, read(ReadSelection::Replies { operations: vec![TypedOp::Read], condition: None }).into()),
+        (WriteKey, KeyRequest::Resolve { bucket: bucket(), key: key(), id, timeout_ms }.into()),
+        (ReadKey, KeysRequest::List(list(key())).into()),
+        (ReadKey, KeysRequest::ListConflicts(list(key())).into()),
+        (ReadBucket, KeysRequest::List(list("eu".into())).into()),
+        (ReadBucket, KeysRequest::ListConflicts(list("eu".into())).into()),
         (ReadKey, watch(KeySelector::One(key()))),
         (ReadKey, watch(KeySelector::Prefix(key()))),
         (ReadBucket, watch(KeySelector::Prefix(Bytes::new()))),
@@ -203,7 +175,7 @@ fn quic_key_samples() -> Vec<(Need, Request)> {
 fn quic_samples() -> Vec<(Need, Request)> {
     let settings = |db| BucketSettings { name: "lww".to_owned(), db, ..BucketSettings::default() };
     let revoke = PolicyChange::RevokeCredential("missing".to_owned());
-    let bulk = |request| Request::Bulk(Box::new(request));
+    let bulk = |request| KeysRequest::Bulk(Box::new(request)).into();
     let bucket = || BucketRef::from(&Bucket::new("lww"));
     let export = ExportRequest { bucket: bucket(), partition: 0, after: None, consistency: Consistency::One };
     let erasure = ErasureRequest {
@@ -215,32 +187,33 @@ fn quic_samples() -> Vec<(Need, Request)> {
     };
     let mut samples = quic_key_samples();
     samples.extend([
-        (Nothing, Request::Members),
-        (Nothing, Request::Ring { bucket: None }),
-        (Nothing, Request::Zones),
-        (Nothing, Request::Buckets),
-        (Nothing, Request::Ready),
-        (Nothing, Request::FirstId),
-        (Nothing, Request::RespAddresses),
-        (Monitor, Request::ReportRefusals(BTreeMap::new())),
-        (Monitor, Request::Status),
-        (Monitor, Request::QuickStatus),
-        (Monitor, Request::Links),
-        (Monitor, Request::Sizes),
+        (Nothing, RoutingRequest::Members.into()),
+        (Nothing, RoutingRequest::Ring { bucket: None }.into()),
+        (Nothing, RoutingRequest::Zones.into()),
+        (Nothing, BucketRequest::Buckets.into()),
+        (Nothing, RoutingRequest::Ready.into()),
+        (Nothing, RoutingRequest::FirstId.into()),
+        (Nothing, RoutingRequest::RespAddresses.into()),
+        (Monitor, NodeRequest::ReportRefusals(BTreeMap::new()).into()),
+        (Monitor, ClusterRequest::Status { probes_links: true }.into()),
+        (Monitor, ClusterRequest::Status { probes_links: false }.into()),
+        (Monitor, ClusterRequest::Links.into()),
+        (Monitor, BucketRequest::Sizes.into()),
         (ManageBucket, bulk(BulkRequest::Decode { bucket: "lww".to_owned(), keys: Vec::new() })),
-        (Admin, Request::BeginErasure),
-        (Admin, Request::Erase(erasure.into())),
-        (ReadBucket, Request::HotKeys { bucket: Some("lww".to_owned()) }),
-        (Monitor, Request::Metrics),
-        (Monitor, Request::AntiEntropy { partition: None }),
-        (Monitor, Request::WatchMembers { after: None, wait_ms: 0 }),
-        (ManageBucket, Request::CreateBucket(settings(None))),
-        (ManageBucket, Request::SetBucket(settings(None))),
-        (Admin, Request::CreateBucket(settings(Some(9)))),
-        (ManageBucket, Request::DeleteBucket("lww".to_owned())),
+        (Admin, KeysRequest::BeginErasure.into()),
+        (Admin, KeysRequest::Erase(erasure.into()).into()),
+        (ReadBucket, BucketRequest::HotKeys { bucket: Some("lww".to_owned()) }.into()),
+        (Monitor, NodeRequest::Metrics.into()),
+        (Monitor, NodeRequest::AntiEntropy { partition: None }.into()),
+        (Monitor, NodeRequest::WatchMembers { after: None, wait_ms: 0 }.into()),
+        (ManageBucket, BucketRequest::CreateBucket(settings(None)).into()),
+        (ManageBucket, BucketRequest::SetBucket(settings(None)).into()),
+        (Admin, BucketRequest::CreateBucket(settings(Some(9))).into()),
+        (ManageBucket, BucketRequest::DeleteBucket("lww".to_owned()).into()),
         (
             ManageBucket,
-            Request::CreateBucket(BucketSettings { kind: Some(BucketKind::Lww), ..settings(None) }),
+            BucketRequest::CreateBucket(BucketSettings { kind: Some(BucketKind::Lww), ..settings(None) })
+                .into(),
         ),
         (Admin, bulk(BulkRequest::Catalog)),
         (ReadBucket, bulk(BulkRequest::Export(export))),
@@ -248,31 +221,33 @@ fn quic_samples() -> Vec<(Need, Request)> {
         (Admin, bulk(BulkRequest::CheckBuckets(Vec::new()))),
         (Admin, bulk(BulkRequest::Finish { bucket: bucket(), nonce: 1 })),
         (Admin, bulk(BulkRequest::Import(ImportRequest { bucket: bucket(), actor: 1, keys: Vec::new() }))),
-        (Admin, Request::Dump { after: None }),
-        (Admin, Request::Repair(RepairScope::default())),
-        (Admin, Request::ChangeRing(RingChange { dry_run: true, ..RingChange::default() })),
-        (Admin, Request::Recover { dry_run: true }),
-        (Admin, Request::Upgrade),
-        (Admin, Request::ChangeReplication(ReplicationChange::default())),
+        (Admin, NodeRequest::Dump { after: None }.into()),
+        (Admin, NodeRequest::Repair(RepairScope::default()).into()),
+        (Admin, ClusterRequest::ChangeRing(RingChange { dry_run: true, ..RingChange::default() }).into()),
+        (Admin, ClusterRequest::Recover { dry_run: true }.into()),
+        (Admin, ClusterRequest::Upgrade.into()),
+        (Admin, ClusterRequest::ChangeReplication(ReplicationChange::default()).into()),
         (ReadBucket, bulk(BulkRequest::FindEmpty { bucket: bucket(), consistency: Consistency::One })),
-        (Admin, Request::Salvage { dry_run: true }),
-        (Admin, Request::Init),
-        (Admin, Request::AcceptLostPartitions { dry_run: true }),
-        (Admin, Request::Access(AccessRequest::Read)),
-        (Admin, Request::Access(AccessRequest::Poll(None))),
-        (Admin, Request::Reserved),
-        (Admin, Request::Access(AccessRequest::Change(revoke))),
+        (Admin, ClusterRequest::Salvage { dry_run: true }.into()),
+        (Admin, ClusterRequest::Init.into()),
+        (Admin, ClusterRequest::AcceptLostPartitions { dry_run: true }.into()),
+        (Admin, ClusterRequest::Access(AccessRequest::Read).into()),
+        (Admin, ClusterRequest::Access(AccessRequest::Poll(None)).into()),
+        (Admin, ClusterRequest::Access(AccessRequest::Change(revoke)).into()),
     ]);
     samples
 }
 
 #[test]
 fn every_type_of_quic_request_has_a_sample() {
-    // A message begins with the protocol version and the number of its variant.
-    let sampled: BTreeSet<u8> = quic_samples().iter().map(|(_, request)| codec::encode(request)[1]).collect();
-    let decode = |variant| codec::decode::<Request>(&[codec::PROTOCOL_VERSION, variant]);
-    let no_such_variant = decode(127);
-    assert_eq!(sampled, (0..127).filter(|&variant| decode(variant) != no_such_variant).collect());
+    // A message begins with the protocol version, the number of its group and the number of its variant.
+    let sampled = quic_samples().into_iter().map(|(_, request)| codec::encode(&request));
+    let sampled = BTreeSet::from_iter(sampled.map(|bytes| [bytes[1], bytes[2]]));
+    let decode =
+        |[group, variant]: [u8; 2]| codec::decode::<Request>(&[codec::PROTOCOL_VERSION, group, variant]);
+    let no_such_variant = decode([127, 0]);
+    let numbers = (0..127).flat_map(|group| (0..127).map(move |variant| [group, variant]));
+    assert_eq!(sampled, numbers.filter(|&numbers| decode(numbers) != no_such_variant).collect());
 }
 
 async fn check_quic(cluster: &TestCluster, role: &mut TestRole) {
@@ -284,7 +259,7 @@ async fn check_quic(cluster: &TestCluster, role: &mut TestRole) {
     let (caller, driver) = Caller::new(connection, send, recv, None);
     tokio::spawn(driver);
     for (need, request) in quic_samples() {
-        let response: Response = codec::decode(&caller.request(&request).await.unwrap()).unwrap();
+        let TimedResponse { response, .. } = codec::decode(&caller.request(&request).await.unwrap()).unwrap();
         let is_denied = matches!(&response, Response::Error(error) if error.code == ErrorCode::Forbidden);
         role.check_outcome(need, is_denied, (request, response));
     }

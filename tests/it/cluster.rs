@@ -20,7 +20,7 @@ use crate::process::{CommandOutput, Process, WAIT_TIMEOUT, chinwag, satisfied, w
 /// How long a node may take to stop after a signal. It allows for a loaded machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets the operating system choose the port.
-const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+pub(crate) const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 /// The interval at which a starting node's output is checked for its startup line.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of lines of each log that a failed test prints.

@@ -1,19 +1,13 @@
-//! Tests that this build reads the data directories, backups and histories of all releases since 0.2.0.
-//! `tests/fixtures/create.sh` has created the files of each release, and shows what was written. The data directories of
-//! releases before 0.5.0 also exist as `tests/fixtures/raise.sh` has left them, at cluster version 0.5.
+//! Tests that this build reads the data directories, backups, histories and saved results of all releases since 0.2.0.
+//! The scripts in `tests/fixtures` have created the files of each release, and show what was written.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::cluster::TestCluster;
-use crate::documentation::files;
+use crate::cluster::{ANY_PORT, TestCluster};
 use crate::process::{CommandOutput, chinwag};
-
-/// The data directory of an old release, after 0.5.0 has raised its version.
-const RAISED: &str = "raised-data.tar.gz";
 
 /// Returns the directory of each release's fixtures.
 fn releases() -> Vec<PathBuf> {
@@ -49,41 +43,70 @@ async fn assert_has_the_written_data(cluster: &TestCluster, release: &Path) {
     }
 }
 
-/// Returns a cluster without running nodes, in which `archive` is the data directory of the node `a`.
-async fn with_data_directory(archive: &Path) -> TestCluster {
+/// Returns a cluster without running nodes, whose data directories are the folders of these `names` in `archive`.
+async fn with_data_directories(archive: &Path, names: &[&str]) -> TestCluster {
     let cluster = TestCluster::empty().await;
-    let data = cluster.data_dir("a");
-    std::fs::create_dir(&data).unwrap();
-    let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(archive).arg("--strip-components=1").current_dir(data);
-    CommandOutput::run(&mut tar, b"").await.text();
+    for name in names {
+        let data = cluster.data_dir(name);
+        std::fs::create_dir(&data).unwrap();
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(archive).args(["--strip-components=1", name]).current_dir(data);
+        CommandOutput::run(&mut tar, b"").await.text();
+    }
     cluster
 }
 
-#[tokio::test]
-async fn node_refuses_a_data_directory_below_version_0_5_and_changes_no_byte() {
-    let outdated = Vec::from_iter(releases().into_iter().filter(|release| release.join(RAISED).exists()));
-    assert_eq!(outdated.len(), 3);
-    for release in outdated {
-        let cluster = with_data_directory(&release.join("data.tar.gz")).await;
-        let contents = || {
-            let paths = files(&cluster.data_dir("a")).into_iter();
-            BTreeMap::from_iter(paths.map(|path| (path.clone(), std::fs::read(path).unwrap())))
-        };
-        let before = contents();
-        let mut node = chinwag();
-        node.args(["node", "--name", "a", "--listen", "127.0.0.1:0", "--secret"]).arg(cluster.secret_path());
-        let output = CommandOutput::run(node.arg("--data").arg(cluster.data_dir("a")), b"").await;
-        output.assert_failed(2, &["this release needs version 0.5", "`chinwag cluster upgrade`"]);
-        assert!(contents() == before, "the directory of {} has changed", release.display());
+/// Starts `a`, `b` and `c` of a cluster of 0.2.0 that was stopped while `d` was joining. See `tests/fixtures/create_move.sh`.
+async fn old_cluster_without_one_member() -> TestCluster {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2.0/move.tar.gz");
+    let mut cluster = with_data_directories(&archive, &["a", "b", "c", "d"]).await;
+    cluster.add_waiting("c", ANY_PORT, &["--partitions", "8"]).await;
+    for name in ["a", "b"] {
+        join_old_cluster(&mut cluster, name).await;
     }
+    for name in ["a", "b", "c"] {
+        cluster.wait_until_seen_as(name, "alive").await;
+        let put = cluster.run(name, &["put", "0", "early", "--bucket", "lww", "--timeout", "100ms"]).await;
+        put.assert_failed(2, &["serves no keys until all members have started"]);
+    }
+    cluster
+}
+
+async fn join_old_cluster(cluster: &mut TestCluster, name: &str) {
+    let seed = cluster.address("c").to_string();
+    cluster.add_waiting(name, ANY_PORT, &["--partitions", "8", "--seed-node", &seed]).await;
+}
+
+async fn assert_has_the_second_values(cluster: &TestCluster) {
+    cluster.wait_until_stable().await;
+    let client = cluster.client(&["c"]);
+    for key in (0..16).map(|key| key.to_string()) {
+        assert_eq!(client.bucket("lww").get(key.clone()).await.unwrap().siblings[0].value, "second");
+        assert_eq!(client.bucket("register").read(key).await.unwrap().unwrap().value, "second");
+    }
+    assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.6"));
 }
 
 #[tokio::test]
-async fn node_starts_on_the_data_directory_of_each_release_from_version_0_5() {
+async fn old_cluster_migrates_once_all_members_have_started_and_finishes_its_move() {
+    let mut cluster = old_cluster_without_one_member().await;
+    join_old_cluster(&mut cluster, "d").await;
+    assert_has_the_second_values(&cluster).await;
+}
+
+#[cfg(feature = "long")]
+#[tokio::test]
+async fn old_cluster_migrates_when_its_missing_member_is_removed() {
+    let cluster = old_cluster_without_one_member().await;
+    // The replicas cannot show that they are complete before they have migrated.
+    cluster.run("a", &["cluster", "remove", "d", "--data-is-lost"]).await.text();
+    assert_has_the_second_values(&cluster).await;
+}
+
+#[tokio::test]
+async fn node_starts_on_the_data_directory_of_each_release() {
     for release in releases() {
-        let archive = if release.join(RAISED).exists() { RAISED } else { "data.tar.gz" };
-        let mut cluster = with_data_directory(&release.join(archive)).await;
+        let mut cluster = with_data_directories(&release.join("data.tar.gz"), &["a"]).await;
         cluster.add("a", &["--n", "1"]).await;
         cluster.wait_until_stable().await;
         assert_has_the_written_data(&cluster, &release).await;
@@ -117,6 +140,55 @@ async fn history_of_each_release_has_the_same_stale_reads() {
         assert!(expected["anomalies"]["counts"]["stale"].as_u64() > Some(0));
         assert_eq!(found["anomalies"]["counts"], expected["anomalies"]["counts"]);
         assert_eq!(found["operations"], expected["operations"]);
+    }
+}
+
+/// Returns the first percentage in the line of `text` that begins with `label`.
+fn first_percentage<'a>(text: &'a str, label: &str) -> &'a str {
+    let line = text.lines().find(|line| line.trim_start().starts_with(label));
+    let before = line.and_then(|line| line.split_once(" %")).unwrap_or_else(|| panic!("{text}")).0;
+    before.rsplit(' ').next().unwrap()
+}
+
+#[tokio::test]
+async fn saved_results_of_each_release_open_with_their_figures() {
+    for release in releases() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut tar = Command::new("tar");
+        CommandOutput::run(tar.arg("-xzf").arg(release.join("results.tar.gz")).current_dir(&directory), b"")
+            .await
+            .text();
+        for folder in std::fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()) {
+            let experiment = async |arguments: &str| {
+                let mut command = chinwag();
+                CommandOutput::run(
+                    command.arg("experiment").args(arguments.split(' ')).current_dir(&folder),
+                    b"",
+                )
+                .await
+                .text()
+                .to_owned()
+            };
+            let printed = std::fs::read_to_string(folder.join("output.txt")).unwrap();
+            if folder.join("summary.json").exists() {
+                let report = experiment("report summary.json").await;
+                assert_eq!(
+                    first_percentage(&report, "stale reads"),
+                    first_percentage(&printed, "stale reads"),
+                    "{folder:?}"
+                );
+                experiment("run experiment.toml --out again").await;
+            } else if folder.ends_with("shards-sweep") {
+                let merged = experiment("merge . --out merged").await;
+                assert_eq!(
+                    first_percentage(&merged, "consistency=one"),
+                    first_percentage(&printed, "consistency=one"),
+                    "{folder:?}"
+                );
+            } else {
+                assert!(experiment("merge .").await.contains("2 seeds"), "{folder:?}");
+            }
+        }
     }
 }
 

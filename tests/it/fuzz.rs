@@ -20,9 +20,11 @@ use chinwag_protocol::frame::Caller;
 use chinwag_protocol::listing::{
     ChangesRequest, CompareRequest, Coverage, KeySelector, ListRequest, PollRequest,
 };
-use chinwag_protocol::register::{RegisterOperation, RegisterRequest, RegisterUpdate};
 use chinwag_protocol::session::WireSessionToken;
-use chinwag_protocol::wire::{Mutation, PutRequest, Request, RequestOptions, Response};
+use chinwag_protocol::wire::{
+    BucketRequest, ClusterRequest, KeysRequest, NodeRequest, ReadRequest, ReadSelection, Request,
+    RequestOptions, Response, RoutingRequest, TimedResponse, WriteBasis, WriteIdentity, WriteRequest,
+};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -118,30 +120,23 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     };
     let key = Bytes::from("k");
     let session = |sealed| Some(WireSessionToken { guarantees: Guarantees::CAUSAL, sealed });
-    let put = |context, sealed| {
-        Request::Put(PutRequest {
-            bucket: None,
-            key: key.clone(),
-            mutation: Mutation::Put {
-                value: Some("v".into()),
-                context,
-                expiry: None,
-                idempotency_key: Some(1),
-            },
-            options,
+    let write =
+        |bucket: &str, operations| WriteRequest::new(Some(bucket.into()), key.clone(), operations, options);
+    let put = |context: Option<Bytes>, sealed| {
+        Request::from(WriteRequest {
+            basis: context.map(WriteBasis::Context),
+            identity: Some(WriteIdentity::IdempotencyKey(1)),
             session: session(sealed),
+            ..write("default", vec![TypedOp::plain_write(Some("v".into()), None)])
         })
     };
     let response = connection.caller().await.call(&encode(&put(None, Bytes::new()))).await.unwrap();
-    let Response::Put(written) = codec::decode(&response).unwrap() else { panic!("a put is taken") };
-    let change = RegisterUpdate {
-        expires_at_ms: None,
-        id: OperationId { created_at_us: 9, client: 9 },
-        acked_before_us: 1,
-        expect: Some(Expectation::Absent),
-        value: None,
-        dependencies: Bytes::new(),
-    };
+    let TimedResponse { response, .. } = codec::decode(&response).unwrap();
+    let Response::Put(written) = response else { panic!("a put is taken") };
+    let read =
+        |bucket: &str, selection| ReadRequest::new(Some(bucket.into()), key.clone(), selection, options);
+    let reads = vec![TypedOp::Contains(key.clone()), TypedOp::ReadEntries(vec![key.clone()]), TypedOp::Count];
+    let id = OperationId { created_at_us: 9, client: 9 };
     let coverage = Coverage { bucket: None, consistency: Consistency::One, timeout_ms: 99 };
     let page = ListRequest { coverage: coverage.clone(), prefix: key.clone(), after: key.clone(), limit: 9 };
     let changes = ChangesRequest {
@@ -151,47 +146,50 @@ async fn client_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
         wait_ms: 1,
     };
     let requests = [
-        Request::List(page.clone()),
-        Request::Compare(
+        KeysRequest::List(page.clone()).into(),
+        KeysRequest::Compare(
             CompareRequest { page, offsets: changes.after.clone(), unverified: [1].into() }.into(),
-        ),
-        Request::Reserved,
-        Request::Poll(PollRequest { changes, unverified: [1].into(), avoided: [2].into(), epoch: 1 }.into()),
+        )
+        .into(),
+        KeysRequest::Poll(
+            PollRequest { changes, unverified: [1].into(), avoided: [2].into(), epoch: 1 }.into(),
+        )
+        .into(),
         put(Some(written.context), written.session.clone()),
-        Request::Get {
-            entries: Vec::new(),
-            bucket: None,
-            key: key.clone(),
-            options,
-            local: false,
+        Request::from(ReadRequest {
             max_staleness: MaxStaleness::Off,
             include_metadata: true,
             session: session(written.session),
-            accept_loss: false,
-        },
-        Request::Register(RegisterRequest {
-            expiry: Expiry::AtMs(u64::MAX),
-            bucket: Some("register".into()),
-            key: key.clone(),
-            operation: RegisterOperation::RegisterUpdate(change),
-            timeout_ms: 9,
-            session: None,
+            ..read("default", ReadSelection::Versions { entries: Vec::new() })
         }),
-        Request::Put(PutRequest {
-            bucket: Some("typed".into()),
-            key: key.clone(),
-            mutation: Mutation::Apply(vec![
-                TypedOp::SetFields(vec![(key.clone(), "1".into())]),
-                TypedOp::Increment { field: Some(key.clone()), by: i64::MAX - 1 },
-                TypedOp::Expire(Expiry::AtMs(u64::MAX), Vec::new()),
-                TypedOp::Read,
-            ]),
-            options,
+        read("typed", ReadSelection::Replies { operations: reads, condition: None }).into(),
+        write("lww", vec![TypedOp::Read, TypedOp::Delete]).into(),
+        Request::from(WriteRequest {
+            wants_replies: true,
+            basis: Some(WriteBasis::Condition(Expectation::Absent)),
+            identity: Some(WriteIdentity::Operation { id, acked_before_us: 1 }),
+            deadline_ms: Some(u64::MAX),
+            ..write(
+                "register",
+                vec![TypedOp::Append(key.clone()), TypedOp::GetExpire(Expiry::AtMs(u64::MAX))],
+            )
+        }),
+        Request::from(WriteRequest {
+            wants_replies: true,
             session: session(Bytes::new()),
+            ..write(
+                "typed",
+                vec![
+                    TypedOp::SetFields(vec![(key.clone(), "1".into())]),
+                    TypedOp::Increment { field: Some(key.clone()), by: i64::MAX - 1 },
+                    TypedOp::Expire(Expiry::AtMs(u64::MAX), Vec::new()),
+                    TypedOp::Read,
+                ],
+            )
         }),
-        Request::Locate { bucket: Some("lww".into()), key },
-        Request::Dump { after: Some(vec![1; 24].into()) },
-        Request::AntiEntropy { partition: Some(1) },
+        RoutingRequest::Locate { bucket: Some("lww".into()), key: key.clone() }.into(),
+        NodeRequest::Dump { after: Some(vec![1; 24].into()) }.into(),
+        NodeRequest::AntiEntropy { partition: Some(1) }.into(),
     ];
     requests.iter().map(encode).collect()
 }
@@ -210,7 +208,7 @@ async fn peer_seeds(connection: &mut FuzzConnection) -> Vec<Bytes> {
     let mut state = KeyState::default();
     state.put(&DotSet::default(), Dot { actor: Actor(1), seq: 1 }, Content::Value("v".into()), 1);
     let mut seeds = vec![
-        encode(&(0_u8, &key, epoch_tag, [true; 3], none, none)),
+        encode(&(0_u8, &key, epoch_tag, [true; 3], none, none, none)),
         encode(&(1_u8, &key, epoch_tag, &state, none, none)),
         encode(&(7_u8, &report.configuration_id, none)),
         encode(&(8_u8, member, &report.configuration_id, [0_u8, 1, 1, 1, 1])),
@@ -350,10 +348,8 @@ async fn fuzzed_input_causes_no_panic_leak_or_failure_of_other_clients() {
         // Skip valid administrative changes, which legitimately affect other clients.
         if !matches!(
             codec::decode(&request),
-            Ok(Request::ChangeRing(_)
-                | Request::ChangeReplication(_)
-                | Request::SetBucket(_)
-                | Request::CreateBucket(_))
+            Ok(Request::Cluster(ClusterRequest::ChangeRing(_) | ClusterRequest::ChangeReplication(_))
+                | Request::Bucket(BucketRequest::SetBucket(_) | BucketRequest::CreateBucket(_)))
         ) {
             answered[0] += u64::from(clients.send(request, rng).await);
         }

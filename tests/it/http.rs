@@ -261,11 +261,23 @@ async fn schemathesis_finds_nothing() {
     // Schemathesis sends back the cursors that it gets, and would wait out each long poll. On writes it
     // would also expect an unknown header to be rejected, which RFC 9110, section 5.1, advises against.
     // A generated timeout of a few milliseconds would rightly cause status 504 on a busy machine.
-    let settings = "parameters = { 'query.wait' = '10ms', 'query.timeout' = '30s' }
+    let settings = "hooks = 'hooks.py'
+        parameters = { 'query.wait' = '10ms', 'query.timeout' = '30s' }
         [[operations]]
         include-method = ['PUT', 'POST', 'DELETE']
         generation.allow-extra-parameters = false";
     std::fs::write(cluster.path("schemathesis.toml"), settings).unwrap();
+    // A deadline in the past would rightly cause status 503. A fixed parameter would also replace the invalid deadlines.
+    let hooks = r#"
+import schemathesis
+
+@schemathesis.hook
+def before_call(context, case, kwargs):
+    deadline = str((case.headers or {}).get("Chinwag-Deadline"))
+    if deadline.isascii() and deadline.isdecimal():
+        case.headers["Chinwag-Deadline"] = str(max(int(deadline), 2**50))
+"#;
+    std::fs::write(cluster.path("hooks.py"), hooks).unwrap();
     for phases in ["examples,coverage", "fuzzing,stateful"] {
         run_schemathesis(&cluster, &["--phases", phases]);
     }

@@ -138,12 +138,27 @@ fn only_the_feature_study_reaches_the_study_tools() {
 fn only_the_table_of_capabilities_and_the_encoding_of_configurations_name_a_cluster_version() {
     let sources = ["src", "crates"].into_iter().flat_map(sources);
     let naming = BTreeSet::from_iter(sources.filter(|(_, code)| code.contains("V0_")).map(|(path, _)| path));
-    assert_eq!(Vec::from_iter(naming), ["crates/topology/src/compat.rs", "crates/topology/src/version.rs"]);
+    assert_eq!(Vec::from_iter(naming), ["crates/topology/src/format_1.rs", "crates/topology/src/version.rs"]);
+}
+
+#[test]
+fn only_the_code_that_reads_and_writes_messages_knows_the_previous_release() {
+    let users = sources("crates/node/src").into_iter().filter(|(_, code)| code.contains("previous_release"));
+    let users = BTreeSet::from_iter(users.map(|(path, _)| path.replace("crates/node/src/", "")));
+    let edges = [
+        "coordinator/put.rs",
+        "lib.rs",
+        "reply.rs",
+        "service/peer.rs",
+        "transport/data.rs",
+        "transport/serve.rs",
+    ];
+    assert_eq!(Vec::from_iter(users.iter().filter(|path| *path != "previous_release.rs")), edges);
 }
 
 /// The allowed dependencies within the node crate, as (folder, folders that it may use). Every folder may use
-/// the top-level files, which may not use any folder. Only the crate root and the module that assembles a
-/// node may use everything.
+/// the top-level files, which may not use any folder. Only the crate root, the module that assembles a
+/// node, and the conversions for the previous release may use everything.
 const NODE_MODULE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport", &[]),
     ("replica", &["cluster"]),
@@ -163,7 +178,7 @@ fn node_module_dependencies_match_the_architecture() {
     for path in files(&root).iter().filter(|path| path.extension().is_some_and(|it| it == "rs")) {
         let part = path.strip_prefix(&root).unwrap().iter().next().unwrap().to_str().unwrap();
         let part = part.trim_end_matches(".rs");
-        if ["node", "lib"].contains(&part) {
+        if ["node", "lib", "previous_release"].contains(&part) {
             continue;
         }
         let allowed = NODE_MODULE_DEPENDENCIES
@@ -298,5 +313,5 @@ fn only_the_simulator_enables_seeded_handshakes() {
 fn only_the_simulated_testbed_refers_to_seeded_handshakes() {
     let sources = ["src", "crates"].into_iter().flat_map(sources);
     let users = sources.filter(|(_, code)| code.contains("pinned::")).map(|(path, _)| path);
-    assert_eq!(Vec::from_iter(users), ["crates/sim/src/testbed.rs"]);
+    assert_eq!(Vec::from_iter(users), ["crates/sim/src/clients.rs", "crates/sim/src/testbed.rs"]);
 }

@@ -79,6 +79,7 @@ def test_operations_of_a_shared_session_are_serialized(client: Client) -> None:
         tokens.append(response.headers["Chinwag-Session"])
         return response
 
+    client.get("shared/0")
     intercept(client, record_tokens)
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(lambda number: session.put(f"shared/{number}", "v"), range(32)))

@@ -120,3 +120,17 @@ def test_import_stores_each_row_once_even_if_it_is_restarted(sim: BlockingSimula
     assert [(entry.key, *entry.values) for entry in entries] == rows
     with pytest.raises(BatchError, match="does not exist"):
         import_rows(importer.bucket("misspelled"), rows, "import-2")
+
+
+@simulated(seeds=1, check_replay=False)
+async def test_many_clients_of_one_session_share_a_proposer(sim: Simulation) -> None:
+    await sim.command("bucket sessions kind=register")
+    await sim.command("latency 20ms")
+    clients = [Client(sim.device(f"web{number}").urls).bucket("sessions") for number in range(30)]
+    token = await asyncio.to_thread(log_in, clients[0], "ann")
+
+    def browse(sessions: Client) -> list[bytes | None]:
+        return [authenticate(sessions, token) for _ in range(4)]
+
+    users = await asyncio.gather(*(asyncio.to_thread(browse, client) for client in clients))
+    assert users == [[b"ann"] * 4] * 30

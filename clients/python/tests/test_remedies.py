@@ -222,10 +222,12 @@ def test_late_retry_of_a_compare_and_set_is_not_applied_again(sim: BlockingSimul
 def test_timeout_bounds_a_call_that_keeps_failing(
     sim: BlockingSimulation, fault: str, timeout: float
 ) -> None:
+    client = sim.client("a", timeout=timeout)
+    client.get("key")
     sim.command(fault)
     began_at = time.monotonic()
     with pytest.raises(UnknownOutcome):
-        sim.client("a", timeout=timeout).put("key", "value")
+        client.put("key", "value")
     assert time.monotonic() - began_at <= 3 * timeout + 2
 
 

@@ -141,3 +141,19 @@ def test_watch_raises_the_errors_that_waiting_cannot_cure(sim: BlockingSimulatio
     sim.kill("a")
     with pytest.raises(Unavailable, match="cannot connect"):
         next(sim.client("a").watch())
+
+
+@pytest.mark.parametrize("kind", ["lww", "typed", "register"])
+@simulated(seeds=1, check_replay=False)
+async def test_write_that_arrives_after_its_timeout_replaces_no_later_write(
+    sim: Simulation, kind: str
+) -> None:
+    await sim.command(f"bucket rows kind={kind}")
+    slow = AsyncClient(sim.device("slow", "a", latency=6).urls, timeout=1).bucket("rows")
+    fast = AsyncClient(sim.device("fast", "b").urls).bucket("rows")
+    late_write = asyncio.create_task(slow.put("key", "old"))
+    await asyncio.sleep(3)
+    await fast.put("key", "new")
+    with pytest.raises(UnknownOutcome):
+        await late_write
+    assert (await fast.get("key")).value == b"new"

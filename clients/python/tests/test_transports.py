@@ -25,7 +25,17 @@ from unittest.mock import Mock
 
 import pytest
 
-from chinwag import AsyncClient, Client, Receipt, Refused, Unavailable, UnknownOutcome, _pools, _requests
+from chinwag import (
+    AsyncClient,
+    Client,
+    Receipt,
+    Refused,
+    Unavailable,
+    UnknownOutcome,
+    _deadlines,
+    _pools,
+    _requests,
+)
 
 pytestmark = pytest.mark.filterwarnings(
     "error::ResourceWarning", "error::pytest.PytestUnraisableExceptionWarning"
@@ -34,6 +44,7 @@ pytestmark = pytest.mark.filterwarnings(
 # A body that does not fit in the buffers of a socket.
 LARGE_BODY = bytes(32 << 20)
 DISCONNECT = b""
+TIME_MS = 1_000_000
 KEY_DOCUMENT = b'{"key": "k", "siblings": [{"value": "value"}]}'
 # Calls an operation of a client, which is either blocking or asyncio, and returns the result.
 Call = Callable[..., Any]
@@ -84,6 +95,9 @@ class ScriptedServer(socketserver.ThreadingTCPServer):
             with connection, connection.makefile("rb") as stream:
                 while line := stream.readline():
                     headers = parse_headers(stream)
+                    if line.split()[1].endswith(b"/health/live"):
+                        connection.sendall(response(200, f"Chinwag-Time: {TIME_MS}"))
+                        continue
                     if self.reads_bodies:
                         stream.read(int(headers.get("Content-Length", 0)))
                     self.requests.append(ReceivedRequest(line.split()[1].decode(), headers, connection))
@@ -198,6 +212,20 @@ def test_only_a_rejected_idempotency_key_proves_that_a_lost_attempt_failed(
     server.responses = [DISCONNECT, *(problem(409, code) for code in rejections)]
     with pytest.raises(error):
         connect(server.url)("put", "k", "v")
+
+
+def test_each_write_has_a_deadline_in_the_time_of_the_latest_response(
+    connect: Connect, server: ScriptedServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_deadlines, "time", Mock(monotonic=lambda: 0))
+    call = connect(server.url, timeout=7)
+    jumped = problem(503, "unavailable").replace(b"\r\n", b"\r\nChinwag-Time: 5000000\r\n", 1)
+    server.responses = [jumped, response(204, "Chinwag-Time: 2000")]
+    call("put", "k", "v")
+    call("get", "k")
+    call("delete", "k")
+    deadlines = [request.headers["Chinwag-Deadline"] for request in server.requests]
+    assert deadlines == [str(TIME_MS + 7000), "5007000", None, "9000"]
 
 
 def test_connection_that_the_gateway_has_closed_is_not_reused(server: ScriptedServer) -> None:
@@ -375,8 +403,13 @@ def test_write_that_times_out_has_an_unknown_outcome(
     connect: Connect, silent_address: str, value: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_requests, "_GRACE_SECONDS", 0)
+    call = connect(f"http://{silent_address}", timeout=0.05)
+    # The client sends no write before it has learned the time.
+    with pytest.raises(Unavailable):
+        call("put", "k", value)
+    monkeypatch.setattr(_deadlines.OrderingClock, "needs_response", lambda _: False)
     with pytest.raises(UnknownOutcome):
-        connect(f"http://{silent_address}", timeout=0.05)("put", "k", value)
+        call("put", "k", value)
 
 
 @pytest.mark.parametrize("prefer_first", [False, True])

@@ -38,9 +38,10 @@ use chinwag_protocol::register::OperationId;
 use chinwag_protocol::socket;
 use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::tls::{TlsError, TlsIdentity};
+use chinwag_protocol::typed::TypedOp;
 use chinwag_protocol::wire::{
-    Consistency, ErrorResponse, LocateResponse, MemberInfo, Request, RequestHandler, RequestOptions,
-    Response, RingInfo, WatchCursor, WatchResponse,
+    Consistency, LocateResponse, MemberInfo, NodeRequest, RequestHandler, RequestOptions, Response, RingInfo,
+    RoutingRequest, WatchCursor, WatchResponse, WriteRequest,
 };
 pub use erasure::{ErasureError, ErasureProgress, MemberFailure};
 pub use error::{RequestError, SetupError};
@@ -51,10 +52,10 @@ pub use prefix::PrefixDeletion;
 pub use register::{RegisterChange, RegisterContents, RegisterError, VersionedValue};
 pub use request::{ConflictingDelete, Get, GetResult, Put, PutResult, Sibling};
 pub use session::{Session, SessionToken, SessionTokenError};
+use tokio::time::Instant;
 pub use update::{DeletePolicy, MergeError, UpdateError};
 pub use watch::{ChangeBatch, ChangeCursor, CursorError, Watch};
 
-#[cfg(doc)]
 use crate::ErrorCode;
 use crate::connections::{ConnectionManager, NodeConnection};
 use crate::context::Context;
@@ -82,7 +83,7 @@ pub struct Client {
     transport: Transport,
     id_generator: Arc<OperationIdGenerator>,
     pub(crate) shared_writes: SharedWrites,
-    /// The kind of each bucket, as of the last time that [`Client::apply`] had to ask.
+    /// The kind of each bucket whose ring this client has requested.
     kinds: Arc<Mutex<BTreeMap<String, BucketKind>>>,
     timeout: Duration,
     /// The bucket that requests address; `None` for `default`.
@@ -98,6 +99,8 @@ pub struct Client {
     fails_fast: bool,
     /// The principal whose permissions limit the requests; see [`Client::on_behalf_of`].
     principal: Option<Principal>,
+    /// See [`Client::with_deadline`].
+    deadline_ms: Option<u64>,
 }
 
 /// How a client reaches nodes.
@@ -236,6 +239,7 @@ impl Client {
             max_staleness: MaxStaleness::BucketDefault,
             consistency: Consistency::Quorum,
             principal: None,
+            deadline_ms: None,
             conflicting_delete: DeletePolicy::default(),
             fails_fast: false,
         }
@@ -285,6 +289,23 @@ impl Client {
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout: timeout.min(TIMEOUT_MAX), ..self }
+    }
+
+    /// Returns this client with writes that no node orders after the [ordering time](chinwag_protocol::deadline) `deadline_ms`. A gateway
+    /// uses this method for the deadline of its own client. By default, a write's deadline follows from its timeout alone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_deadline(self, deadline_ms: Option<u64>) -> Self {
+        Self { deadline_ms, ..self }
+    }
+
+    /// Returns the cluster's [ordering time](chinwag_protocol::deadline) in milliseconds, as far as this client knows it.
+    #[doc(hidden)]
+    pub fn ordering_time_ms(&self) -> Option<u64> {
+        match &self.transport {
+            Transport::Quic(connections) => connections.clock.time_ms(Instant::now()),
+            Transport::InProcess(node) => node.ordering_time_ms(),
+        }
     }
 
     /// Returns this client with reads that fail as soon as the client's only node has
@@ -447,7 +468,7 @@ impl Client {
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn members(&self) -> Result<Vec<MemberInfo>, RequestError> {
-        match self.send(Request::Members, self.timeout).await? {
+        match self.send(RoutingRequest::Members, self.timeout).await? {
             Response::Members(members) => Ok(members),
             other => Err(unexpected_response(other)),
         }
@@ -459,8 +480,11 @@ impl Client {
     /// [`ErrorCode::Invalid`] if the bucket does not exist, or another [`RequestError`] if no node
     /// responds within the client's timeout (5 s by default). Nothing was changed.
     pub async fn ring(&self) -> Result<RingInfo, RequestError> {
-        match self.send(Request::Ring { bucket: self.bucket.clone() }, self.timeout).await? {
-            Response::Ring(ring) => Ok(ring),
+        match self.send(RoutingRequest::Ring { bucket: self.bucket.clone() }, self.timeout).await? {
+            Response::Ring(ring) => {
+                self.kinds.lock().insert(self.bucket_name().to_owned(), ring.kind);
+                Ok(ring)
+            }
             other => Err(unexpected_response(other)),
         }
     }
@@ -469,20 +493,28 @@ impl Client {
         self.bucket.as_deref().unwrap_or("default")
     }
 
-    fn known_kind(&self) -> Option<BucketKind> {
-        self.kinds.lock().get(self.bucket_name()).copied()
+    /// Returns the kind of this client's bucket. Only the first call of this client and its clones requests the [ring](Self::ring), so
+    /// the result is out of date if the bucket has since been replaced by one of another kind.
+    ///
+    /// # Errors
+    /// The errors of [`Client::ring`], with [`ErrorCode::Unavailable`] in place of an unknown outcome.
+    pub async fn bucket_kind(&self) -> Result<BucketKind, RequestError> {
+        let known = self.kinds.lock().get(self.bucket_name()).copied();
+        match known {
+            Some(kind) => Ok(kind),
+            None => self.fetch_kind().await,
+        }
     }
 
     /// Asks a node for the kind of this client's bucket.
     async fn fetch_kind(&self) -> Result<BucketKind, RequestError> {
-        let buckets = self.admin().buckets().await.map_err(RequestError::into_unapplied)?;
-        *self.kinds.lock() =
-            buckets.into_iter().filter_map(|bucket| Some((bucket.name, bucket.kind?))).collect();
-        self.known_kind().ok_or_else(|| {
-            ErrorResponse::invalid(format!("bucket {:?} does not exist", self.bucket_name()))
-                .with_hint("list the buckets with `chinwag bucket list`")
-                .into()
-        })
+        Ok(self.ring().await.map_err(RequestError::into_unapplied)?.kind)
+    }
+
+    /// Returns true if a request failed with `error` only because the bucket no longer has the kind `assumed`. The client then knows
+    /// the new kind.
+    async fn has_kind_changed(&self, assumed: BucketKind, error: &RequestError) -> bool {
+        error.code() == ErrorCode::WrongKind && self.fetch_kind().await.is_ok_and(|kind| kind != assumed)
     }
 
     /// Returns the partition and the replicas of `key` in this client's bucket.
@@ -492,7 +524,7 @@ impl Client {
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn locate(&self, key: impl Into<Bytes>) -> Result<LocateResponse, RequestError> {
-        let request = Request::Locate { bucket: self.bucket.clone(), key: key.into() };
+        let request = RoutingRequest::Locate { bucket: self.bucket.clone(), key: key.into() };
         match self.send(request, self.timeout).await? {
             Response::Locate(located) => Ok(located),
             other => Err(unexpected_response(other)),
@@ -505,7 +537,7 @@ impl Client {
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn metrics(&self) -> Result<Vec<Metric>, RequestError> {
-        match self.send(Request::Metrics, self.timeout).await? {
+        match self.send(NodeRequest::Metrics, self.timeout).await? {
             Response::Metrics(metrics) => Ok(metrics),
             other => Err(unexpected_response(other)),
         }
@@ -526,7 +558,7 @@ impl Client {
         after: Option<WatchCursor>,
         timeout: Duration,
     ) -> Result<WatchResponse, RequestError> {
-        let request = Request::WatchMembers { after, wait_ms: to_timeout_ms(timeout) };
+        let request = NodeRequest::WatchMembers { after, wait_ms: to_timeout_ms(timeout) };
         match self.send(request, timeout.min(TIMEOUT_MAX) + self.timeout).await? {
             Response::WatchMembers(watched) => Ok(watched),
             other => Err(unexpected_response(other)),
@@ -542,7 +574,7 @@ impl Client {
     }
 
     async fn first_id(&self) -> Result<OperationId, RequestError> {
-        match self.send(Request::FirstId, self.timeout).await? {
+        match self.send(RoutingRequest::FirstId, self.timeout).await? {
             Response::FirstId(id) => Ok(id),
             other => Err(unexpected_response(other)),
         }
@@ -564,6 +596,12 @@ impl Client {
             trace: None,
             staleness: false,
         }
+    }
+
+    /// Returns a write of `key` in this client's bucket, with this client's options.
+    fn new_write(&self, key: Bytes, operations: Vec<TypedOp>) -> WriteRequest {
+        let write = WriteRequest::new(self.bucket.clone(), key, operations, self.options());
+        WriteRequest { deadline_ms: self.deadline_ms, ..write }
     }
 
     fn routing(&self) -> Routing {

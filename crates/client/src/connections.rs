@@ -2,6 +2,8 @@
 //! others to the replicas that the routing table selects. This module does not interpret the responses to
 //! user requests.
 
+mod calls;
+mod clock;
 mod slow_nodes;
 mod zone;
 
@@ -11,10 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use chinwag_protocol::codec;
+pub(crate) use calls::into_result;
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::tls::{DialError, EndpointKind};
-use chinwag_protocol::wire::{Request, Response};
+use chinwag_protocol::wire::{Response, RoutingRequest};
+use clock::OrderingClock;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 use zone::ClientZone;
@@ -53,6 +56,7 @@ pub(crate) struct ConnectionManager {
     replicas: Option<parking_lot::Mutex<ReplicaConnections>>,
     /// Notified when a ring arrives or a replica is connected.
     routes_changed: Notify,
+    pub(crate) clock: Arc<OrderingClock>,
 }
 
 #[derive(Debug, Default)]
@@ -83,8 +87,9 @@ pub(crate) struct NodeConnection {
     pub(crate) address: SocketAddr,
     pub(crate) connection: quinn::Connection,
     pub(crate) caller: Caller,
-    /// The stream for [transfers](Request::is_transfer).
-    pub(crate) transfers: Caller,
+    /// The stream for [transfers](chinwag_protocol::wire::RequestLane::Transfer).
+    transfers: Caller,
+    clock: Arc<OrderingClock>,
     /// Whether a task is probing the node, to learn if the node is slow.
     is_probed: AtomicBool,
 }
@@ -111,6 +116,7 @@ impl ConnectionManager {
             connecting_to_zone: Mutex::default(),
             replicas,
             routes_changed: Notify::new(),
+            clock: Arc::default(),
         })
     }
 
@@ -348,12 +354,11 @@ impl ConnectionManager {
             None => self.contact_state.lock().await.open.clone(),
             replica => replica,
         };
-        let call = async |request| {
-            let response = node.as_ref()?.caller.request(&request);
-            codec::decode(&timeout(ring_timeout, response).await.ok()?.ok()?).ok()
+        let call = async |request: RoutingRequest| {
+            timeout(ring_timeout, node.as_ref()?.call(&request.into())).await.ok()?.ok()?.ok()
         };
-        let ring = call(Request::Ring { bucket: bucket.clone() }).await;
-        let members = call(Request::Members).await;
+        let ring = call(RoutingRequest::Ring { bucket: bucket.clone() }).await;
+        let members = call(RoutingRequest::Members).await;
         match (ring, members) {
             (Some(Response::Ring(ring)), Some(Response::Members(members))) => {
                 replicas.lock().routes.set_ring(&bucket, ring, &members);
@@ -378,7 +383,7 @@ impl ConnectionManager {
                     tokio::spawn(driver);
                     // A node learns of a stream only with its first request, and cannot announce its shutdown
                     // on the stream before then.
-                    timeout(CONNECT_TIMEOUT, replica.caller.request(&Request::Ready)).await.ok();
+                    timeout(CONNECT_TIMEOUT, replica.call(&RoutingRequest::Ready.into())).await.ok();
                     replica
                 }
                 Err(_unreachable) => return,
@@ -412,8 +417,16 @@ impl ConnectionManager {
             let (send, recv) = connection.open_bi().await?;
             let (transfers, transfer_driver) = Caller::new(connection.clone(), send, recv, None);
             let transfers = transfers.with_stall_timeout(STALL_TIMEOUT);
+            let clock = self.clock.clone();
             Ok((
-                Arc::new(NodeConnection { address, connection, caller, transfers, is_probed: false.into() }),
+                Arc::new(NodeConnection {
+                    address,
+                    connection,
+                    caller,
+                    transfers,
+                    clock,
+                    is_probed: false.into(),
+                }),
                 async {
                     tokio::join!(biased; driver, transfer_driver);
                 },

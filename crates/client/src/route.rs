@@ -236,7 +236,7 @@ impl RoutingRing {
     /// clients use the preference list of one partition, so that their requests meet on the same node.
     fn new(mut ring: RingInfo, members: &[MemberInfo]) -> Option<Self> {
         let is_fully_replicated = ring.owners.iter().all(|owners| owners.len() == ring.members.len());
-        if is_fully_replicated && ring.has_registers {
+        if is_fully_replicated && ring.kind.has_registers() {
             ring.owners.truncate(1);
         }
         let addresses: BTreeMap<_, _> = members.iter().map(|member| (&member.name, member.address)).collect();
@@ -245,7 +245,7 @@ impl RoutingRing {
             partitioner: ring.partitioner.parse().ok()?,
             partitions: Partitions::new(u32::try_from(ring.owners.len()).ok()?).ok()?,
             preference_lists: ring.owners,
-            has_registers: ring.has_registers,
+            has_registers: ring.kind.has_registers(),
             is_fully_replicated,
             addresses: ring.members.iter().map(|name| addresses.get(name).copied()).collect(),
         })
@@ -276,6 +276,7 @@ impl RoutingRing {
 
 #[cfg(test)]
 mod tests {
+    use chinwag_protocol::admin::BucketKind;
     use chinwag_protocol::wire::MemberState;
 
     use super::*;
@@ -299,7 +300,7 @@ mod tests {
     /// Returns a ring of four nodes that each own a quarter of the integer keys, as in the four-node preset.
     fn four_nodes(n: u16) -> RingInfo {
         RingInfo {
-            has_registers: false,
+            kind: BucketKind::Siblings,
             partitioner: "byte-ordered".to_owned(),
             n: n.try_into().unwrap(),
             integer_keys: true,
@@ -454,7 +455,7 @@ mod tests {
         assert_eq!(first, Route { refresh_ring: true, incomplete_until: Some(deadline), ..Route::default() });
         assert_eq!(routes.route(&None, RouteTo::Key(b"0"), &[], |_| false, deadline), Route::default());
 
-        routes.set_ring(&None, RingInfo { has_registers: true, ..four_nodes(3) }, &members(4));
+        routes.set_ring(&None, RingInfo { kind: BucketKind::Register, ..four_nodes(3) }, &members(4));
         let all_but_first = |address: &SocketAddr| *address != address_of(0);
         assert_eq!(
             routes.route(&None, RouteTo::Key(b"0"), &[], all_but_first, now).incomplete_until,
@@ -491,7 +492,8 @@ mod tests {
     fn slow_replicas_are_avoided_unless_all_are_slow_or_all_clients_must_agree() {
         let now = Instant::now();
         let route = |routing, has_registers, slow: &[u16]| {
-            let mut routes = table_with_ring(RingInfo { has_registers, ..four_nodes(3) }, now);
+            let kind = if has_registers { BucketKind::Register } else { BucketKind::Siblings };
+            let mut routes = table_with_ring(RingInfo { kind, ..four_nodes(3) }, now);
             routes.routing = routing;
             slow.iter().for_each(|&node| routes.set_slow(address_of(node), true));
             routes.route(&None, RouteTo::Key(b"0"), &[], |_| true, now)

@@ -64,6 +64,37 @@ pub struct AcceptorState<V> {
     pub(crate) accepted: Option<(Ballot, V)>,
 }
 
+impl<V> PaxosRequest<V> {
+    /// Converts the request's value, if it has one.
+    pub fn map<W>(self, convert: impl FnOnce(V) -> W) -> PaxosRequest<W> {
+        match self {
+            Self::Prepare(ballot) => PaxosRequest::Prepare(ballot),
+            Self::Accept(ballot, value) => PaxosRequest::Accept(ballot, convert(value)),
+        }
+    }
+}
+
+impl<V> PaxosResponse<V> {
+    /// Converts the response's value, if it has one.
+    pub fn map<W>(self, convert: impl FnOnce(V) -> W) -> PaxosResponse<W> {
+        match self {
+            Self::Promise(accepted) => {
+                PaxosResponse::Promise(accepted.map(|(ballot, value)| (ballot, convert(value))))
+            }
+            Self::Accepted => PaxosResponse::Accepted,
+            Self::Nack(ballot) => PaxosResponse::Nack(ballot),
+        }
+    }
+}
+
+impl<V> AcceptorState<V> {
+    /// Converts the accepted value, if there is one.
+    pub fn map<W>(self, convert: impl FnOnce(V) -> W) -> AcceptorState<W> {
+        let accepted = self.accepted.map(|(ballot, value)| (ballot, convert(value)));
+        AcceptorState { promised: self.promised, accepted }
+    }
+}
+
 impl<V> Default for AcceptorState<V> {
     fn default() -> Self {
         Self { promised: Ballot::default(), accepted: None }

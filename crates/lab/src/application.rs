@@ -25,10 +25,11 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use chinwag_fuzz_net::{FaultTable, PreciseTimer};
 use chinwag_history::history::DataModel;
+use chinwag_node::Node;
 use chinwag_observer::measures::{ResultTable, SeedSamples};
 use chinwag_observer::spec::ExperimentSpec;
 use chinwag_observer::summary::Phase;
-use chinwag_sim::{SimCluster, virtual_time_runtime};
+use chinwag_sim::{RegisterClients, SimCluster, virtual_time_runtime};
 use chinwag_text::input;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -44,7 +45,7 @@ use self::figures::ApplicationOperation;
 use self::front_end::FrontEnd;
 use crate::dev::DevError;
 use crate::language::{Dialect, Parser};
-use crate::simulation::Simulation;
+use crate::simulation::{Process, Simulation};
 
 /// Loads the experiment with a given path or name, and applies overrides that each consist of a path and a TOML value.
 pub type ExperimentLoader = fn(&str, Vec<(String, String)>) -> Result<ExperimentSpec, DevError>;
@@ -141,6 +142,7 @@ async fn simulate(cluster: &str, seed: u64, mut pipes: Pipes<'_>) -> io::Result<
 struct Bridge {
     log: Arc<Mutex<AttemptLog>>,
     network: FaultTable,
+    register_clients: RefCell<RegisterClients>,
     seed: u64,
     /// The phases of an experiment's scenario.
     phases: Vec<Phase>,
@@ -161,6 +163,7 @@ impl Bridge {
         let bridge = Self {
             log: Arc::default(),
             network: cluster.network().clone(),
+            register_clients: RefCell::new(cluster.register_clients(seed)),
             seed,
             phases: Vec::new(),
             commands,
@@ -261,13 +264,16 @@ impl Bridge {
     /// Learns the buckets, and returns the front ends of the running nodes. Only commands change either.
     fn match_nodes(&self, simulation: &Simulation) -> BTreeMap<String, FrontEnd> {
         self.learn_buckets(simulation.cluster());
-        let mut front_ends = BTreeMap::new();
-        for (name, node) in simulation.cluster().running() {
-            if let Ok(process) = simulation.process(name) {
-                front_ends.insert(name.clone(), FrontEnd::new(node, process.clone(), self.log.clone()));
-            }
-        }
-        front_ends
+        let front_end = |name: &String| {
+            let (node, process) = (simulation.cluster().shared_node(name)?, simulation.process(name).ok()?);
+            Some((name.clone(), self.front_end(node, process.clone())))
+        };
+        simulation.cluster().running().filter_map(|(name, _)| front_end(name)).collect()
+    }
+
+    fn front_end(&self, node: &Arc<Node>, process: Arc<Process>) -> FrontEnd {
+        let client = self.register_clients.borrow_mut().of(&process.name, node);
+        FrontEnd::new(node, process, client.expect("a simulated host has free ports"), self.log.clone())
     }
 }
 

@@ -18,7 +18,7 @@ use chinwag_client::Client;
 use chinwag_fuzz_net::FaultTable;
 use chinwag_gateway::{BindError, Gateway, GatewayListener, GatewaySettings, HostPort, Origin, Protocol};
 use chinwag_node::{Bucket, BucketKind, Buckets, WallClock};
-use chinwag_sim::{SimCluster, Testbed};
+use chinwag_sim::{RegisterClients, SimCluster, Testbed};
 pub use control::DevController;
 use control::DevRequest;
 use futures_util::future::LocalBoxFuture;
@@ -146,8 +146,7 @@ pub struct DevCluster {
     settings: DevSettings,
     parser: Parser,
     nodes: Simulation,
-    /// A QUIC client of each node, by node name.
-    clients: BTreeMap<String, Client>,
+    register_clients: RegisterClients,
     front_ends: BTreeMap<String, FrontEnd>,
     description: Arc<DevDescription>,
     requests: mpsc::Receiver<DevRequest>,
@@ -204,8 +203,8 @@ impl DevCluster {
                         Some(HostPort::from(front_ends[config.name.as_str()].resp).to_string());
                     config.buckets = buckets.clone();
                 });
-            let mut nodes = nodes.await?;
-            let clients = nodes.connect()?;
+            let nodes = nodes.await?;
+            let register_clients = nodes.cluster().register_clients(settings.seed);
 
             let secret_path = settings.directory.join("cluster.secret");
             let secret_file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&secret_path);
@@ -230,9 +229,17 @@ impl DevCluster {
                 move |request| control::route(request, controller.clone(), description.clone())
             };
             let _control_api = AbortOnDropHandle::new(tokio::spawn(http::serve(control, route)));
-            let mut cluster =
-                Self { settings, parser, nodes, clients, front_ends, description, requests, _control_api };
-            cluster.match_front_ends_to_nodes().await;
+            let mut cluster = Self {
+                settings,
+                parser,
+                nodes,
+                register_clients,
+                front_ends,
+                description,
+                requests,
+                _control_api,
+            };
+            cluster.match_front_ends_to_nodes().await?;
             Ok((cluster, controller))
         })
     }
@@ -282,7 +289,7 @@ impl DevCluster {
             Ok(()) => self.nodes.try_execute(command, line).await.map_err(DevError::from),
             Err(error) => Err(error.into()),
         };
-        self.match_front_ends_to_nodes().await;
+        self.match_front_ends_to_nodes().await?;
         output
     }
 
@@ -293,9 +300,8 @@ impl DevCluster {
             Command::Process(ProcessCommand::Restart(nodes)) => (nodes, true),
             _ => return Ok(()),
         };
-        for (name, front_end) in self.front_ends.iter_mut().filter(|(name, _)| nodes.contains(name)) {
+        for (_, front_end) in self.front_ends.iter_mut().filter(|(name, _)| nodes.contains(name)) {
             front_end.close().await;
-            self.clients[name].close().await;
             if restarts {
                 *front_end = FrontEnd::bind(front_end.http, front_end.resp)?;
             }
@@ -304,16 +310,14 @@ impl DevCluster {
     }
 
     /// Serves the bound ports of the running nodes, and closes the ports of the others.
-    async fn match_front_ends_to_nodes(&mut self) {
+    async fn match_front_ends_to_nodes(&mut self) -> Result<(), Failure> {
         for (name, front_end) in &mut self.front_ends {
-            let Some(node) = self.nodes.cluster().node(name) else {
+            let Some(node) = self.nodes.cluster().shared_node(name) else {
                 front_end.close().await;
                 continue;
             };
             front_end.serve(GatewaySettings {
-                // Unlike in production, this client sends all requests to its own node. Routing them to other nodes
-                // would bypass a network partition.
-                register_client: self.clients[name].clone(),
+                register_client: self.register_clients.of(name, node)?,
                 allowed_origins: self.settings.allowed_origins.clone(),
                 connections_max: self.settings.connections_max,
                 resident_bytes: self.settings.resident_bytes,
@@ -323,6 +327,7 @@ impl DevCluster {
                 ..GatewaySettings::new(Client::in_process(node.in_process()), node.authorizer())
             });
         }
+        Ok(())
     }
 }
 

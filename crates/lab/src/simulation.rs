@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_client::Client;
 use chinwag_node::membership::{KeySpace, NodeId, Preset};
 use chinwag_node::topology::StorageId;
 use chinwag_node::{Config, buckets};
@@ -158,11 +157,6 @@ impl Simulation {
         self.last_result = None;
         let output = self.execute(command, line).await;
         self.last_result.take().transpose().map(|_| output.text)
-    }
-
-    /// See [`SimCluster::connect`].
-    pub(crate) fn connect(&mut self) -> Result<BTreeMap<String, Client>, Failure> {
-        Ok(self.cluster.connect()?)
     }
 
     pub(crate) const fn cluster(&self) -> &SimCluster {

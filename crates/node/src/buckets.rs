@@ -11,7 +11,7 @@ use bytes::Bytes;
 use chinwag_membership::{ReplicationFactor, ReplicationFactorError};
 use chinwag_protocol::admin::BucketSettings;
 use chinwag_protocol::typed::{Expiry, TypedOp};
-use chinwag_protocol::wire::{Mutation, VALUE_BYTES_LIMIT};
+use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
 use chinwag_storage::{BucketId, Content};
 pub use chinwag_topology::{Bucket, BucketKind, ReadFanout, ReadPolicy, ReadRepair};
 
@@ -93,31 +93,24 @@ pub(crate) fn default_expiry(bucket: &Bucket) -> Expiry {
     bucket.ttl.map_or(Expiry::Never, Expiry::After)
 }
 
-/// Returns true if `mutation` can give a key an expiry time, or change the one that it has.
-pub(crate) fn may_set_expiry(bucket: &Bucket, mutation: &Mutation) -> bool {
+/// Returns true if `operation` can give a key an expiry time, or change the one that it has.
+pub(crate) fn may_set_expiry(bucket: &Bucket, operation: &TypedOp) -> bool {
     let expires = |expiry: Option<Expiry>| expiry.unwrap_or_else(|| default_expiry(bucket)) != Expiry::Never;
-    match mutation {
-        Mutation::Put { value, expiry, .. } => value.is_some() && expires(*expiry),
-        Mutation::PutSiblings { values, .. } => values.iter().any(|&(_, expiry)| expires(Some(expiry))),
-        Mutation::Apply(operations) => operations.iter().any(|operation| match operation {
-            TypedOp::Expire(..) | TypedOp::GetExpire(_) => true,
-            TypedOp::Set(_, options) | TypedOp::SetIf(.., options) => {
-                options.keep_ttl || expires(options.expiry)
-            }
-            TypedOp::Increment { .. }
-            | TypedOp::AddMembers(_)
-            | TypedOp::SetFields(_)
-            | TypedOp::Append(_) => expires(None),
-            TypedOp::Read
-            | TypedOp::Delete
-            | TypedOp::ReadEntries(_)
-            | TypedOp::Contains(_)
-            | TypedOp::Count
-            | TypedOp::DeleteIf(_)
-            | TypedOp::GetDelete
-            | TypedOp::RemoveMembers(_)
-            | TypedOp::RemoveFields(_) => false,
-        }),
+    match operation {
+        TypedOp::Expire(..) | TypedOp::GetExpire(_) => true,
+        TypedOp::Set(_, options) | TypedOp::SetIf(.., options) => options.keep_ttl || expires(options.expiry),
+        TypedOp::Increment { .. } | TypedOp::AddMembers(_) | TypedOp::SetFields(_) | TypedOp::Append(_) => {
+            expires(None)
+        }
+        TypedOp::Read
+        | TypedOp::ReadEntries(_)
+        | TypedOp::Contains(_)
+        | TypedOp::Count
+        | TypedOp::Delete
+        | TypedOp::DeleteIf(_)
+        | TypedOp::GetDelete
+        | TypedOp::RemoveMembers(_)
+        | TypedOp::RemoveFields(_) => false,
     }
 }
 

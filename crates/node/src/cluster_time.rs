@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chinwag_membership::NodeId;
+use chinwag_protocol::deadline::check_deadline;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_safety::without_rule;
 use chinwag_storage::{ReadError, Store};
@@ -259,6 +260,18 @@ impl ClusterTime {
     /// Returns cluster time as if it had never been set back. Timestamps and version numbers derive from this time.
     pub(crate) fn high_water(&self) -> HighWaterTime {
         self.estimate.lock().setback.high_water(self.monotonic_us(), || self.wall_us())
+    }
+
+    /// Returns the [high-water time](Self::high_water) in milliseconds if it is [reliable](Self::reliable_ms). The deadlines of writes
+    /// are in this time.
+    pub(crate) fn ordering_time_ms(&self) -> Option<u64> {
+        self.reliable_ms().map(|_| self.high_water().time_us / 1000)
+    }
+
+    /// Fails if a write with this deadline must no longer be ordered.
+    pub(crate) fn check_deadline(&self, deadline_ms: Option<u64>) -> Result<(), ErrorResponse> {
+        without_rule!(WriteDeadline, return Ok(()));
+        deadline_ms.map_or(Ok(()), |deadline_ms| check_deadline(deadline_ms, self.ordering_time_ms()))
     }
 
     /// Resumes the high-water time that the node stored before its restart, if it stored one.

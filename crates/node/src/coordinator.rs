@@ -20,6 +20,7 @@ mod get;
 pub(crate) mod hot_keys;
 pub(crate) mod import;
 mod large_reads;
+mod lww_list;
 pub(crate) mod outcomes;
 mod pending;
 mod put;
@@ -47,7 +48,6 @@ use chinwag_storage::{ContextKey, HlcTimestamp, KeyState};
 use chinwag_topology::{Quorum, QuorumRequirement, QuorumRule};
 use combining::BusyKeys;
 use error::ReplicaError;
-pub(crate) use get::ClientGet;
 use hot_keys::HotKeys;
 use outcomes::{RequestOutcomes, Responder};
 use parking_lot::Mutex;
@@ -374,11 +374,14 @@ impl Coordinator {
         if !others.is_empty() {
             let key = location.key.clone();
             let epoch_tag = view.epoch_tag(location.group);
-            let request = codec::encode(&match dependencies.cloned() {
-                Some(dependencies) => {
-                    PeerRequest::SessionRead { key, epoch_tag, options, known_hash, trace, dependencies }
-                }
-                None => PeerRequest::Read { key, epoch_tag, options, known_hash, trace },
+            let dependencies = dependencies.cloned();
+            let request = codec::encode(&PeerRequest::Read {
+                key,
+                epoch_tag,
+                options,
+                known_hash,
+                trace,
+                dependencies,
             });
             others
                 .into_iter()

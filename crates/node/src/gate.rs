@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::memory::{ClientIp, MemoryAccount, MemoryCharge, MemoryPool};
-use chinwag_protocol::wire::{ErrorResponse, PutRequest, Request};
+use chinwag_protocol::wire::{ErrorResponse, Request, RequestLane, WriteRequest};
 use chinwag_topology::EpochTag;
 pub(crate) use deadline::Deadline;
 pub(crate) use group::RequestGroup;
@@ -96,7 +96,7 @@ pub(crate) enum QueuedRequest {
     Continued(Request, ClientReply),
     /// A put that the peer `forwarder` has passed on.
     Forwarded {
-        put: PutRequest,
+        put: WriteRequest,
         epoch_tag: EpochTag,
         forwarder: NodeId,
         reply: ReplyHandle,
@@ -118,14 +118,12 @@ impl QueuedRequest {
     /// Returns the lane in which the request waits.
     fn lane(&self) -> Lane {
         match self {
-            // A client's probe shows how long a request for an idle key would wait.
-            Self::Client(Request::Ready, _) => Lane::PROBES,
-            // The requests of administrators have no timeout.
-            Self::Client(request, _) if request.timeout_ms().is_none() => Lane::URGENT,
-            // Listings share the lane of the empty key.
-            Self::Client(request, _) | Self::Continued(request, _) => {
-                Lane::of_key(request.key().map_or(&[][..], |key| key))
-            }
+            Self::Client(request, _) | Self::Continued(request, _) => match request.lane() {
+                RequestLane::Key(key, _) => Lane::of_key(key),
+                RequestLane::Scan(_) => Lane::of_key(&[]),
+                RequestLane::Probe => Lane::PROBES,
+                RequestLane::Control | RequestLane::Transfer => Lane::URGENT,
+            },
             Self::Group(..) => Lane::GROUPS,
             Self::Forwarded { put, .. } => Lane::of_key(&put.key),
         }

@@ -49,35 +49,3 @@ impl Buckets {
         Ok(KeyLocation { key: StoreKey::new(bucket_id(&bucket), position.0, key), bucket, group })
     }
 }
-
-impl KeyLocation {
-    /// Fails if the key is a register, which does not support get and put.
-    pub(crate) fn reject_register(self) -> Result<Self, ErrorResponse> {
-        if self.bucket.kind.has_registers() { Err(self.register_error()) } else { Ok(self) }
-    }
-
-    /// Returns the error for a get or put of a key that is a register.
-    pub(crate) fn register_error(&self) -> ErrorResponse {
-        ErrorResponse::wrong_kind(format!(
-            "bucket {:?} is a register bucket, which does not support this operation",
-            self.bucket.name
-        ))
-        .with_hint("use the register operations (read, write and compare-and-set)")
-    }
-
-    /// Returns the bucket's limit on the size of a value, or `node_limit` if the bucket has none.
-    pub(crate) fn value_limit(&self, node_limit: usize) -> usize {
-        self.bucket.value_bytes_max.unwrap_or(node_limit)
-    }
-
-    /// Fails if `value` exceeds the [limit](Self::value_limit).
-    pub(crate) fn check_value(&self, value: Option<&Bytes>, node_limit: usize) -> Result<(), ErrorResponse> {
-        let limit = self.value_limit(node_limit);
-        match value.map_or(0, Bytes::len) {
-            bytes if bytes > limit => Err(ErrorResponse::invalid(format!(
-                "the value is too large: {bytes} bytes exceeds the limit of {limit} bytes"
-            ))),
-            _ => Ok(()),
-        }
-    }
-}

@@ -48,7 +48,8 @@
 //!
 //! `service` dispatches the requests that `transport` receives. The other modules are shared by all
 //! components: `context` (tasks, wall clock, randomness), `cluster_time`, `config`, `buckets`,
-//! `key_location`, `counters`, `foreground_load` and `background`.
+//! `key_location`, `kind_rules`, `typed` (the interpreter of operations), `counters`, `foreground_load` and `background`.
+//! `previous_release` converts the messages of older clients and peers.
 //!
 //! This crate is internal to chinwag, and has no stable API.
 
@@ -64,9 +65,11 @@ pub mod environment;
 mod foreground_load;
 mod gate;
 mod key_location;
+mod kind_rules;
 mod metadata;
 pub mod node;
 mod prefetch;
+mod previous_release;
 mod registers;
 mod repair;
 mod replica;
@@ -101,5 +104,8 @@ pub use typed::value as typed_key_value;
 #[doc(hidden)]
 pub mod peer_protocol {
     pub use crate::cluster::wire::*;
+    pub use crate::previous_release::{
+        PreviousPeerRequest, PreviousPeerResponse, PreviousRequest, PreviousResponse,
+    };
     pub use crate::repair::page::decode_state_page;
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use chinwag_membership::{ClusterParameters, KeySpace, PersistedMember};
 use chinwag_storage::BucketId;
-use chinwag_topology::ClusterConfiguration;
+use chinwag_topology::VoterState;
 
 use crate::buckets::bucket_id;
 
@@ -53,9 +53,8 @@ impl NodeMetadata {
     /// Decodes the metadata records that [`inspect`](chinwag_storage::inspect) returns.
     pub fn read(records: &BTreeMap<String, Bytes>) -> Self {
         let parameters = records.get(CLUSTER_PARAMETERS).and_then(|bytes| postcard::from_bytes(bytes).ok());
-        let configuration: Option<ClusterConfiguration> =
-            records.get(VOTER_STATE).and_then(|bytes| postcard::from_bytes(bytes).ok());
-        let buckets = configuration.iter().flat_map(ClusterConfiguration::buckets);
+        let voter_state = records.get(VOTER_STATE).and_then(|record| VoterState::from_record(record));
+        let buckets = voter_state.iter().flat_map(|state| state.configuration.buckets());
         let buckets = buckets.map(|bucket| (bucket_id(bucket), bucket.name.clone())).collect();
         let members: Vec<PersistedMember> =
             records.get(MEMBERS).and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default();

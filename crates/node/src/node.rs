@@ -109,9 +109,6 @@ pub enum StartError {
         /// A suggested remedy.
         hint: Option<String>,
     },
-    /// The data directory belongs to a cluster whose version is too old.
-    #[error(transparent)]
-    Version(#[from] chinwag_topology::UnsupportedVersion),
     /// The metadata record with this name cannot be decoded.
     #[error("cannot decode the metadata in the data directory: {0}")]
     Metadata(String),
@@ -140,7 +137,6 @@ impl StartError {
                 mismatch.field, mismatch.theirs
             ),
             Self::Bucket { hint, .. } => return hint.clone(),
-            Self::Version(error) => return error.hint(),
             Self::Metadata(_) => "check whether a newer version of chinwag wrote the directory",
             Self::Endpoint(error) => return error.hint(),
             _ => return None,
@@ -510,19 +506,26 @@ fn start_tasks(
     );
     tasks.spawn(links::run(service.peers.clone()).instrument(span.clone()));
     tasks.spawn(topology::run(service.topology.clone()).instrument(span.clone()));
-    tasks.spawn(handoff::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(hints::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(anti_entropy::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(on_demand::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(scrubber::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(removed_values::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(reclamation::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(subtotals::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(deleted_buckets::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(recovery::run(service.repair.clone()).instrument(span.clone()));
-    tasks.spawn(service.registers.paxos.clone().run().instrument(span.clone()));
-    tasks.spawn(registers::gc::run(service.registers.clone()).instrument(span.clone()));
-    tasks.spawn(state_transfer::run(service.registers.clone()).instrument(span.clone()));
+    let (repair, registers) = (&service.repair, &service.registers);
+    let data_tasks: [BoxFuture<'static, ()>; _] = [
+        Box::pin(handoff::run(repair.clone())),
+        Box::pin(hints::run(repair.clone())),
+        Box::pin(anti_entropy::run(repair.clone())),
+        Box::pin(on_demand::run(repair.clone())),
+        Box::pin(scrubber::run(repair.clone())),
+        Box::pin(removed_values::run(repair.clone())),
+        Box::pin(reclamation::run(repair.clone())),
+        Box::pin(subtotals::run(repair.clone())),
+        Box::pin(deleted_buckets::run(repair.clone())),
+        Box::pin(recovery::run(repair.clone())),
+        Box::pin(registers.paxos.clone().run()),
+        Box::pin(registers::gc::run(registers.clone())),
+        Box::pin(state_transfer::run(registers.clone())),
+    ];
+    for task in data_tasks {
+        let topology = service.topology.clone();
+        tasks.spawn(async move { topology.after_migration(task).await }.instrument(span.clone()));
+    }
     tasks.spawn(
         watch_store(service.peers.clone(), service.context.clone(), environment.engine.clone())
             .instrument(span.clone()),
@@ -555,6 +558,7 @@ async fn serve(service: Arc<NodeService>, endpoint: Endpoint) {
         authorizer: service.access.authorizer.clone(),
         gate: service.listeners.gate.clone(),
         stalls: service.context.stalls.clone(),
+        cluster_time: service.context.cluster_time.clone(),
         closing: closing.clone(),
         stop: service.context.stop.clone(),
         streams: service.listeners.streams.clone(),

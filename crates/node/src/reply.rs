@@ -10,16 +10,18 @@ use chinwag_protocol::codec;
 use chinwag_protocol::frame::{EnqueueError, FrameAdmission, FrameSender, QueuedFrames, SMALL_BYTES_MAX};
 use chinwag_protocol::listing::PollRequest;
 use chinwag_protocol::memory::{MemoryAccount, MemoryCharge};
-use chinwag_protocol::wire::{ErrorResponse, Request, Response};
-use chinwag_topology::ClusterVersion;
+use chinwag_protocol::wire::{ErrorResponse, Request, Response, TimedResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::sleep;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
+use crate::cluster_time::ClusterTime;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
 use crate::gate::{Deadline, Gate, Ticket, memory_for, shutting_down};
+use crate::peer_protocol::PeerResponse;
+use crate::previous_release::{PreviousPeerResponse, PreviousResponse};
 
 /// The number of a stream's request permits that deliberately delayed responses may never use.
 const RESERVED_PERMITS: usize = 128;
@@ -48,18 +50,13 @@ impl RepeatableRead {
     }
 }
 
-/// A response to a peer, whose form can depend on that peer's release.
-pub(crate) trait LeveledResponse: Serialize + Sized {
-    /// Returns the form for a peer of the release `requester`, or `None` if the response needs no conversion.
-    fn for_release(&self, requester: ClusterVersion) -> Option<Self>;
-}
-
 /// The sending half of a stream on which a client or peer sends requests.
 #[derive(Debug)]
 pub(crate) struct ResponseStream {
     pub(crate) connection: quinn::Connection,
-    /// The protocol level of the connection.
-    pub(crate) level: Option<u16>,
+    /// True if the requester runs the [previous release](crate::previous_release).
+    pub(crate) is_previous_release: bool,
+    pub(crate) cluster_time: Arc<ClusterTime>,
     pub(crate) frames: FrameSender,
     pub(crate) memory: MemoryAccount,
     pub(crate) gate: Arc<Gate>,
@@ -82,30 +79,56 @@ impl ResponseStream {
         self.round_trip_us.store(round_trip_us, Ordering::Relaxed);
     }
 
-    /// Sends the response to a peer's `call`. Sends the result of `failure` instead if the response exceeds the message
-    /// size limit, or if it is large and earlier responses have used up the peer's memory.
-    pub(crate) fn send<T: LeveledResponse>(
-        &self,
-        call: u64,
-        response: &T,
-        failure: impl FnOnce(EnqueueError) -> T,
-    ) {
+    /// Sends the response to a peer's `call`. Sends an error instead if the response exceeds the message size limit, or if it is
+    /// large and earlier responses have used up the peer's memory.
+    pub(crate) fn send(&self, call: u64, response: &PeerResponse) {
         let admit = |length, ahead: QueuedFrames| {
             if length <= SMALL_BYTES_MAX || !ahead.is_full() {
                 return Ok(Some(self.memory.charge(length)));
             }
             self.memory.try_reserve(length).map(Some).ok_or(EnqueueError::Full)
         };
-        let converted =
-            self.level.and_then(|level| response.for_release(ClusterVersion::supported_at(level)));
-        if let Err(error) = self.push(call, converted.as_ref().unwrap_or(response), admit) {
-            self.send_error(call, &failure(error));
+        if let Err(error) = self.push_to_peer(call, response, admit) {
+            self.push_to_peer(call, &PeerResponse::unsent(error), |length, _| self.overdraw(length)).ok();
         }
     }
 
-    /// Sends a short response, even beyond the connection's memory. Does nothing if the stream is closed.
-    pub(crate) fn send_error<T: Serialize>(&self, call: u64, response: &T) {
-        self.push(call, response, |length, _| Ok(Some(self.memory.charge(length)))).ok();
+    /// Sends an error to a client. Does nothing if the stream is closed.
+    pub(crate) fn reject_client(&self, call: u64, error: ErrorResponse) {
+        self.push_to_client(call, Response::Error(error), |length, _| self.overdraw(length)).ok();
+    }
+
+    /// Admits a short response, even beyond the connection's memory.
+    fn overdraw(&self, length: usize) -> FrameAdmission {
+        Ok(Some(self.memory.charge(length)))
+    }
+
+    fn push_to_peer(
+        &self,
+        call: u64,
+        response: &PeerResponse,
+        admit: impl FnOnce(usize, QueuedFrames) -> FrameAdmission,
+    ) -> Result<(), EnqueueError> {
+        if self.is_previous_release {
+            return self.push(call, &PreviousPeerResponse::from(response.clone()), admit);
+        }
+        self.push(call, response, admit)
+    }
+
+    fn push_to_client(
+        &self,
+        call: u64,
+        response: Response,
+        admit: impl FnOnce(usize, QueuedFrames) -> FrameAdmission,
+    ) -> Result<(), EnqueueError> {
+        if self.is_previous_release {
+            return self.push(call, &PreviousResponse::from(response), admit);
+        }
+        self.push(
+            call,
+            &TimedResponse { response, ordering_time_ms: self.cluster_time.ordering_time_ms() },
+            admit,
+        )
     }
 
     fn push<T: Serialize>(
@@ -139,16 +162,16 @@ pub(crate) struct ReplyHandle {
 
 impl ReplyHandle {
     /// See [`ResponseStream::send`].
-    pub(crate) fn send<T: LeveledResponse>(self, response: &T, failure: impl FnOnce(EnqueueError) -> T) {
-        self.stream.send(self.call, response, failure);
+    pub(crate) fn send(self, response: &PeerResponse) {
+        self.stream.send(self.call, response);
     }
 
     /// Sends a response to a client. Returns false if the request is repeated instead, because it is a read whose
     /// response does not fit in memory now.
-    fn send_to_client(mut self, response: &Response) -> bool {
+    fn send_to_client(mut self, response: Response) -> bool {
         let mut memory = self.ticket.memory.take().unwrap_or_else(|| self.stream.memory.charge(0));
         let (is_read, mut needed) = (self.ticket.read.is_some(), 0);
-        let pushed = self.stream.push(self.call, response, |length, _| {
+        let pushed = self.stream.push_to_client(self.call, response, |length, _| {
             needed = length;
             let fits = if is_read { memory.try_set(length) } else { memory.try_overdraw(length) };
             if fits { Ok(Some(memory)) } else { Err(EnqueueError::Full) }
@@ -166,7 +189,7 @@ impl ReplyHandle {
                 ErrorResponse::unknown("the node has served the request, but has no memory for the response")
             }
         };
-        self.stream.send_error(self.call, &Response::Error(error));
+        self.stream.reject_client(self.call, error);
         true
     }
 
@@ -212,9 +235,19 @@ impl<'a> ReplyBatch<'a> {
         Self { stream, permits }
     }
 
-    /// Decodes the request in a frame. Closes the connection if the frame is malformed.
-    pub(crate) fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Option<T> {
-        codec::decode(body).inspect_err(|_malformed| self.stream.close_for_protocol_error()).ok()
+    /// Decodes the request in a frame, with `decode_previous` if its sender runs the previous release. Closes the connection if the
+    /// frame is malformed.
+    pub(crate) fn decode<T: DeserializeOwned>(
+        &self,
+        body: &[u8],
+        decode_previous: fn(&[u8]) -> Option<T>,
+    ) -> Option<T> {
+        let request =
+            if self.stream.is_previous_release { decode_previous(body) } else { codec::decode(body).ok() };
+        if request.is_none() {
+            self.stream.close_for_protocol_error();
+        }
+        request
     }
 
     /// Backpressure: waits until the stream's send queue has space. Called before each request, so that a
@@ -263,7 +296,7 @@ impl ClientReply {
     pub(crate) fn try_send(self, response: Result<Response, ErrorResponse>) -> bool {
         let response = response.unwrap_or_else(Response::Error);
         match self {
-            Self::Stream(reply) => reply.send_to_client(&response),
+            Self::Stream(reply) => reply.send_to_client(response),
             Self::InProcess { sender, .. } => {
                 sender.send(response).ok();
                 true

@@ -1,6 +1,6 @@
 //! The request dispatcher for clients and peers. The transport has already authorized each request.
 //!
-//! `peer` dispatches the requests of other nodes. `pages` serves dumps. `metrics` reports on this
+//! `handlers` serves the requests of clients, and `peer` those of other nodes. `pages` serves dumps. `metrics` reports on this
 //! node and `status` on the cluster, whose members it asks through `reports`. `admin` executes operators' changes. `listing`, `conflicts` and `watches`
 //! cover many keys, and query all primaries through `coverage`. `bulk` exports and imports buckets. `resp` keeps
 //! track of the Redis front ends. `in_process` serves the clients in this process, and `parking` lets requests wait for a slow disk.
@@ -11,6 +11,7 @@ mod bulk;
 mod conflicts;
 mod coverage;
 mod erasure;
+mod handlers;
 mod hot_keys;
 mod in_process;
 mod listing;
@@ -30,35 +31,27 @@ mod watches;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 use std::vec::Drain;
 
 use bytes::Bytes;
 use chinwag_membership::KeySpace;
 use chinwag_protocol::frame::FrameReader;
-use chinwag_protocol::register::OperationId;
-use chinwag_protocol::wire::{
-    ErrorResponse, LocateResponse, MemberInfo, Request, Response, RingInfo, ZoneInfo,
-};
+use chinwag_protocol::wire::{ErrorResponse, LocateResponse, MemberInfo, Request, RingInfo, ZoneInfo};
 use chinwag_storage::Store;
 pub(crate) use in_process::InProcessHandler;
-use rand::RngExt;
 pub(crate) use resp::RespFrontEnds;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::Instrument;
 pub(crate) use watches::WatchRegistry;
 
-use crate::cluster::links::LinkCheck;
 use crate::cluster::wire::PeerResponse;
 use crate::cluster::{AccessControl, Peers, ResponseHandler, RpcError, Topology};
 use crate::config::Config;
 use crate::context::{NodeContext, TaskGroup};
-use crate::coordinator::outcomes::Responder;
-use crate::coordinator::{ClientGet, Coordinator};
-use crate::gate::{Deadline, Gate, QueuedRequest, Rejection};
+use crate::coordinator::Coordinator;
+use crate::gate::{Gate, QueuedRequest, Rejection};
 use crate::registers::{RegisterService, is_paxos_tag};
-use crate::repair::{RepairService, anti_entropy};
+use crate::repair::RepairService;
 use crate::replica::{Replica, ReplicaHandler};
 use crate::reply::{ClientReply, ReadRepeater, ReplyBatch, ResponseStream};
 use crate::transport::endpoint::Endpoint;
@@ -246,9 +239,7 @@ impl NodeService {
                     self.coordinator.outcomes.reject(&request, reply, error.clone());
                 }
             }
-            QueuedRequest::Forwarded { reply, .. } => {
-                peer::respond(reply, &PeerResponse::Coordinated(Err(error)))
-            }
+            QueuedRequest::Forwarded { reply, .. } => reply.send(&PeerResponse::Coordinated(Err(error))),
         }
     }
 
@@ -261,165 +252,10 @@ impl NodeService {
         });
     }
 
-    /// Handles a client request. Gets, puts and register operations go to the coordinator. Every other
-    /// request gets its own task.
-    fn handle_client_request(self: &Arc<Self>, request: Request, mut reply: ClientReply) {
-        self.context.foreground_load.client_requests.increment();
-        let deadline = reply.deadline();
-        match request {
-            Request::Get {
-                bucket,
-                key,
-                options,
-                local,
-                max_staleness,
-                include_metadata,
-                session,
-                accept_loss,
-                entries,
-            } => {
-                self.context.foreground_load.record_requests(1, deadline.arrived_at);
-                let responder = Responder::Get { reply, include_metadata, entries, max_staleness: None };
-                self.coordinator.get(
-                    &ClientGet { bucket, key, options, local, max_staleness, session, accept_loss },
-                    responder,
-                );
-            }
-            Request::Put(request) => {
-                self.context.foreground_load.record_requests(1, deadline.arrived_at);
-                let responder = Responder::Put { reply, is_delete: request.mutation.is_delete() };
-                self.coordinator.put(request, responder);
-            }
-            Request::Register(request) => {
-                self.context.foreground_load.record_requests(1, deadline.arrived_at);
-                self.registers.handle_client_request(request, reply);
-            }
-            Request::Poll(request) => {
-                let this = self.clone();
-                self.context.tasks.spawn(async move {
-                    let _memory =
-                        match (request.changes.wait_ms > 0).then(|| reply.reserve_for_watch(&request)) {
-                            Some(Err(error)) => return reply.send(Err(error)),
-                            reserved => reserved,
-                        };
-                    tokio::select! {
-                        biased;
-                        () = this.context.stop.cancelled() => {}
-                        response = this.poll_watch(*request) => reply.send(response.map(Response::Poll)),
-                        () = reply.release_and_wait_closed() => {}
-                    }
-                });
-            }
-            request => {
-                let this = self.clone();
-                let task = async move {
-                    let is_transfer = request.is_transfer();
-                    tokio::select! {
-                        biased;
-                        () = this.context.stop.cancelled() => {}
-                        response = this.handle_spawned_request(request, deadline) => reply.send(response),
-                        never = reply.send_keepalives(), if is_transfer => match never {},
-                    }
-                };
-                self.context.tasks.spawn(task.in_current_span());
-            }
-        }
-    }
-
-    /// Serves a client request that runs in a task of its own: any request except a get, a put, a register operation or a poll.
-    async fn handle_spawned_request(
-        self: &Arc<Self>,
-        request: Request,
-        deadline: Deadline,
-    ) -> Result<Response, ErrorResponse> {
-        match request {
-            Request::Get { .. } | Request::Put(_) | Request::Register(_) | Request::Poll(_) => {
-                Err(ErrorResponse::internal("the request was routed to the wrong handler"))
-            }
-            Request::Members => Ok(Response::Members(self.member_infos())),
-            Request::Ring { bucket } => self.ring_info(bucket.as_deref()).map(Response::Ring),
-            Request::Locate { bucket, key } => self.locate(bucket.as_deref(), &key).map(Response::Locate),
-            Request::Zones => self.zone_info().map(Response::Zones),
-            Request::RespAddresses => Ok(Response::RespAddresses(self.resp_addresses().await)),
-            Request::ReportRefusals(refusals) => {
-                self.resp.record_refusals(refusals);
-                Ok(Response::RefusalsReported)
-            }
-            Request::Ready => self.check_ready().map(|()| Response::Ready),
-            Request::List(request) => self.list(request, deadline).await.map(Response::List),
-            Request::ListConflicts(request) => {
-                self.list_conflicts(request, deadline).await.map(Response::List)
-            }
-            Request::Reserved => Err(ErrorResponse::invalid("this release no longer serves the request")),
-            Request::Compare(request) => self.compare(*request, deadline).await.map(Response::Compare),
-            Request::Access(request) => self.access.handle_request(request).await.map(Response::Access),
-            Request::Status => Ok(self.status(LinkCheck::Probe).await),
-            Request::QuickStatus => Ok(self.status(LinkCheck::LastMeasured).await),
-            Request::Links => Ok(Response::Links(self.cluster_links().await)),
-            Request::ChangeRing(change) => self.change_ring(&change).await.map(Response::Plan),
-            Request::ChangeReplication(change) => self.change_replication(&change).await.map(Response::Plan),
-            Request::Recover { dry_run } => {
-                self.topology.recover(dry_run).await?;
-                Ok(self.status(LinkCheck::Probe).await)
-            }
-            Request::Upgrade => {
-                self.raise_version().await?;
-                Ok(self.status(LinkCheck::Probe).await)
-            }
-            Request::FirstId => Ok(Response::FirstId(OperationId {
-                created_at_us: self.context.cluster_time.now_ms().saturating_mul(1000),
-                client: self.context.with_rng(|rng| rng.random()),
-            })),
-            Request::Salvage { dry_run } => self.salvage(dry_run).await.map(Response::Salvage),
-            Request::Init => {
-                self.topology.init_cluster().await.map(|created| Response::Initialized { created })
-            }
-            Request::AcceptLostPartitions { dry_run } => {
-                self.accept_lost_partitions(|_| true, dry_run).await.map(Response::Salvage)
-            }
-            Request::Buckets => self.buckets(),
-            Request::CreateBucket(settings) => {
-                self.create_bucket(&settings).await.and_then(|()| self.buckets())
-            }
-            Request::SetBucket(settings) => self.set_bucket(&settings).await.and_then(|()| self.buckets()),
-            Request::DeleteBucket(name) => self.delete_bucket(&name).await.and_then(|()| self.buckets()),
-            Request::Bulk(request) => self.handle_bulk(*request).await.map(Response::Bulk),
-            Request::Dump { after } => self.dump(after).await.map(Response::Dump),
-            Request::Repair(scope) => anti_entropy::repair(&self.repair, &scope).await.map(Response::Repair),
-            Request::AntiEntropy { partition } => {
-                let view = self.peers.view();
-                let owned = anti_entropy::owned_pairs(&self.repair);
-                let n = |class| view.configuration.replication_factor(class).get();
-                let status =
-                    self.repair.exchange_status.status(owned, partition, |member| view.name(member), n);
-                Ok(Response::AntiEntropy(status))
-            }
-            Request::HotKeys { bucket } => self.hot_keys(bucket).await.map(Response::HotKeys),
-            Request::Sizes => self.sizes().await.map(Response::Sizes),
-            // The authorization of the request has written the audit log.
-            Request::Announce(_) => Ok(Response::Announced),
-            Request::Sync { bucket, age_ms, .. } => {
-                self.sync_bucket(&bucket, Duration::from_millis(age_ms)).await.map(|()| Response::Synced)
-            }
-            Request::BeginErasure => self.begin_erasure().await.map(Response::ErasureBegun),
-            Request::Erase(request) => self.erase(*request).await.map(Response::Erased),
-            Request::Metrics => Ok(Response::Metrics(metrics::metrics(self).await)),
-            Request::WatchMembers { after, wait_ms: timeout_ms } => {
-                let timeout = Duration::from_millis(timeout_ms.into());
-                let watched = self
-                    .peers
-                    .changes
-                    .watch(after, timeout, &self.listeners.closing, || self.member_infos())
-                    .await;
-                Ok(Response::WatchMembers(watched))
-            }
-        }
-    }
-
     /// Fails unless this node is a member that can serve requests with the default options.
     fn check_ready(&self) -> Result<(), ErrorResponse> {
         let view = self.peers.view();
-        view.check_has_cluster()?;
+        view.buckets()?;
         // Before the first decision, a listed member cannot tell whether it has lost a data directory.
         if view.configuration.id().epoch() == 0 || !view.configuration.is_current_member(self.peers.me) {
             return Err(ErrorResponse::unavailable("this node is not a member of the ring"));
@@ -469,7 +305,7 @@ impl NodeService {
             partitioner: parameters.partitioner.to_string(),
             n,
             integer_keys: parameters.key_space == KeySpace::Integers,
-            has_registers: bucket.kind.has_registers(),
+            kind: bucket.kind,
             members: nodes.iter().map(|&node| view.name(node)).collect(),
             owners: placements
                 .map(|(_, placement)| placement.read_replicas().iter().filter_map(index).collect())

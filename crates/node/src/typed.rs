@@ -1,15 +1,17 @@
-//! The operations of typed buckets: their type checks, conditions, limits and replies. This module does no IO.
-//! The rules for concurrent operations are those of [`TypedKey`].
+//! The interpreter of operations: their type checks, conditions, limits and replies. This module does no IO.
+//!
+//! Operations run on a [`TypedKey`], which has the rules for concurrent operations in a typed bucket. The value of a register or
+//! of a last-writer-wins key is [copied](string_key) into such a key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chinwag_protocol::typed::{
-    Expiry, ExpiryCondition, REPLY_BYTES_MAX, SetOptions, Ttl, TypedError, TypedOp, TypedReply, TypedResult,
-    TypedValue, ValueType,
+    Comparison, Expiry, ExpiryCondition, REPLY_BYTES_MAX, SetOptions, Ttl, TypedError, TypedOp, TypedReply,
+    TypedResult, TypedValue, ValueType,
 };
 use chinwag_protocol::wire::VALUE_BYTES_LIMIT;
-use chinwag_storage::{EntryName, TypedKey};
+use chinwag_storage::{EntryName, KeyState, TypedKey};
 
 use crate::buckets::{Bucket, default_expiry, siblings_limit};
 
@@ -17,11 +19,84 @@ use crate::buckets::{Bucket, default_expiry, siblings_limit};
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 /// A key whose expired entries exceed this size is not created again until they are reclaimed or deleted.
 const EXPIRED_BYTES_MAX: usize = 2 * VALUE_BYTES_LIMIT;
+/// The total size of the values that the appends of one list may create, because each append copies the value.
+const APPENDED_BYTES_MAX: usize = 16 << 20;
 
-/// Applies `operations` to `key` in order, and returns their results.
-pub(crate) fn apply(key: &mut TypedKey, bucket: &Bucket, operations: Vec<TypedOp>) -> Vec<TypedResult> {
-    let mut batch = OperationBatch { key, bucket, reply_bytes: 0 };
-    operations.into_iter().map(|operation| batch.apply(operation)).collect()
+/// The result of a list of operations.
+#[derive(Debug)]
+pub(crate) struct AppliedList {
+    pub(crate) replies: Vec<TypedResult>,
+    /// True if a string or its expiry was written or deleted, even if the key is now as it was.
+    pub(crate) has_written_string: bool,
+}
+
+/// Applies `operations` to `key` in order. No operation creates a string of more than `value_bytes_max` bytes.
+pub(crate) fn apply(
+    key: &mut TypedKey,
+    bucket: &Bucket,
+    value_bytes_max: usize,
+    operations: impl IntoIterator<Item = TypedOp>,
+) -> AppliedList {
+    let mut batch = OperationBatch {
+        key,
+        bucket,
+        value_bytes_max,
+        reply_bytes: 0,
+        appended_bytes: 0,
+        has_written_string: false,
+    };
+    let replies = operations.into_iter().map(|operation| batch.apply(operation)).collect();
+    AppliedList { replies, has_written_string: batch.has_written_string }
+}
+
+/// Returns the replies to `reads`, which change nothing.
+pub(crate) fn answer(mut key: TypedKey, bucket: &Bucket, reads: &[TypedOp]) -> Vec<TypedResult> {
+    apply(&mut key, bucket, 0, reads.iter().cloned()).replies
+}
+
+/// Returns a key that has the string `value`, if any, with that expiry time. The caller has found the value alive, so the
+/// key's time is `now_ms` or else the value's last millisecond.
+pub(crate) fn string_key(value: Option<Bytes>, expires_at_ms: Option<u64>, now_ms: u64) -> TypedKey {
+    let now_ms = expires_at_ms.map_or(now_ms, |end_ms| now_ms.min(end_ms.saturating_sub(1)));
+    let mut key = TypedKey::at(&KeyState::default(), now_ms);
+    if let Some(value) = value {
+        key.set_expiry(expires_at_ms);
+        key.insert(EntryName::String, value);
+    }
+    key
+}
+
+/// Returns the members or fields that `reads` examine. The result is empty if the reads need the whole value.
+pub(crate) fn examined_entries(reads: &[TypedOp]) -> Vec<Bytes> {
+    let entries = reads.iter().map(|read| match read {
+        TypedOp::ReadEntries(names) if !names.is_empty() => Some(&names[..]),
+        TypedOp::Contains(name) => Some(std::slice::from_ref(name)),
+        _ => None,
+    });
+    Option::<Vec<_>>::from_iter(entries).unwrap_or_default().concat()
+}
+
+/// Folds as much of `state` as a [read](read) of `entries` needs.
+pub(crate) fn fold_entries(state: &KeyState, now_ms: u64, entries: &[Bytes]) -> TypedKey {
+    let entries = BTreeSet::from_iter(entries);
+    TypedKey::partial_at(state, now_ms, |name| entries.is_empty() || entries.contains(name))
+}
+
+/// Returns the value of `key` and its time to live. Unless `entries` is empty, a set or a hash is reduced to those members or fields,
+/// and has no time to live.
+pub(crate) fn read(key: &TypedKey, entries: &[Bytes]) -> (Option<TypedValue>, Option<Ttl>) {
+    let entries = entries.iter().cloned();
+    match value_type(key).filter(|_| entries.len() > 0) {
+        None | Some(ValueType::String) => (value(key), ttl(key)),
+        Some(ValueType::Set) => {
+            let members = entries.filter(|member| key.get(&EntryName::Member(member.clone())).is_some());
+            (Some(TypedValue::Set(members.collect())), None)
+        }
+        Some(ValueType::Hash) => {
+            let fields = entries.filter_map(|name| Some((name.clone(), key.get(&EntryName::Field(name))?)));
+            (Some(TypedValue::Hash(fields.collect())), None)
+        }
+    }
 }
 
 /// Returns the value of `key`, if it exists.
@@ -35,7 +110,7 @@ pub fn value(key: &TypedKey) -> Option<TypedValue> {
 }
 
 /// Returns the time to live of `key`, if it exists and expires.
-pub(crate) fn ttl(key: &TypedKey) -> Option<Ttl> {
+fn ttl(key: &TypedKey) -> Option<Ttl> {
     Ttl::at(key.now_ms(), key.expires_at_ms().filter(|_| key.exists())?)
 }
 
@@ -82,26 +157,35 @@ fn entry_bytes(name: &EntryName, value: &Bytes) -> usize {
 struct OperationBatch<'a> {
     key: &'a mut TypedKey,
     bucket: &'a Bucket,
+    value_bytes_max: usize,
     /// The size of the values in the replies so far.
     reply_bytes: usize,
+    /// The size of the values that the appends have created so far.
+    appended_bytes: usize,
+    has_written_string: bool,
 }
 
 impl OperationBatch<'_> {
     fn apply(&mut self, operation: TypedOp) -> TypedResult {
         match operation {
-            TypedOp::Read => {
-                self.reserve_reply()?;
-                Ok(TypedReply::Value(value(self.key), ttl(self.key)))
+            TypedOp::Read => self.read(&[]),
+            TypedOp::ReadEntries(entries) => self.read(&entries),
+            TypedOp::Contains(name) => {
+                let name = match self.collection_type()? {
+                    Some(ValueType::Hash) => EntryName::Field(name),
+                    _ => EntryName::Member(name),
+                };
+                Ok(TypedReply::count(self.key.get(&name).is_some()))
             }
-            TypedOp::Set(value, options) => self.set(value, options),
-            TypedOp::Delete => {
-                let existed = self.key.exists();
-                self.key.clear();
-                Ok(TypedReply::count(existed))
-            }
+            TypedOp::Count => self.collection_type().map(|_| TypedReply::count(self.key.iter().len())),
+            TypedOp::Set(value, options) => self.set(true, value, options),
+            TypedOp::SetIf(comparison, value, options) => self.set(self.meets(&comparison), value, options),
+            TypedOp::Append(suffix) => self.append(&suffix),
+            TypedOp::Delete => Ok(TypedReply::count(self.delete())),
+            TypedOp::DeleteIf(comparison) => Ok(TypedReply::count(self.meets(&comparison) && self.delete())),
             TypedOp::GetDelete => {
                 let previous = self.read_string()?;
-                self.key.clear();
+                self.delete();
                 Ok(previous)
             }
             TypedOp::Increment { field, by } => {
@@ -127,22 +211,52 @@ impl OperationBatch<'_> {
                 self.expire(expiry, &[]);
                 Ok(previous)
             }
-            TypedOp::SetIf(..)
-            | TypedOp::DeleteIf(_)
-            | TypedOp::Append(_)
-            | TypedOp::ReadEntries(_)
-            | TypedOp::Contains(_)
-            | TypedOp::Count => Err(TypedError::Unsupported),
         }
     }
 
+    fn read(&mut self, entries: &[Bytes]) -> TypedResult {
+        self.check_reply_space()?;
+        let (value, ttl) = read(self.key, entries);
+        self.reply_bytes += value.as_ref().map_or(0, TypedValue::memory_size);
+        Ok(TypedReply::Value(value, ttl))
+    }
+
+    fn meets(&self, comparison: &Comparison) -> bool {
+        let current = self.key.get(&EntryName::String);
+        match comparison {
+            Comparison::Equal(other) => current.as_ref() == Some(other),
+            Comparison::NotEqual(other) => current.as_ref() != Some(other),
+        }
+    }
+
+    /// Returns true if the key has existed.
+    fn delete(&mut self) -> bool {
+        let existed = self.key.exists();
+        self.key.clear();
+        self.has_written_string |= existed;
+        existed
+    }
+
+    fn append(&mut self, suffix: &[u8]) -> TypedResult {
+        self.check_type(ValueType::String)?;
+        let current = self.key.get(&EntryName::String).unwrap_or_default();
+        let bytes = TypedError::check_size(current.len() + suffix.len(), self.value_bytes_max)?;
+        self.appended_bytes = TypedError::check_size(self.appended_bytes + bytes, APPENDED_BYTES_MAX)?;
+        self.expire_new_key();
+        self.key.insert(EntryName::String, [&current, suffix].concat().into());
+        self.has_written_string = true;
+        Ok(TypedReply::count(bytes))
+    }
+
+    /// `comparison_holds` is true if the operation has no comparison.
     fn set(
         &mut self,
+        comparison_holds: bool,
         value: Bytes,
         SetOptions { expiry, keep_ttl, if_exists, get }: SetOptions,
     ) -> TypedResult {
         let exists = self.key.exists();
-        let is_allowed = if_exists.is_none_or(|required| required == exists);
+        let is_allowed = comparison_holds && if_exists.is_none_or(|required| required == exists);
         let reply = if get { self.read_string()? } else { TypedReply::count(is_allowed) };
         if is_allowed {
             let now_ms = self.key.now_ms();
@@ -152,6 +266,7 @@ impl OperationBatch<'_> {
                 expiry.unwrap_or_else(|| default_expiry(self.bucket)).time_ms(now_ms)
             };
             self.key.clear();
+            self.has_written_string = true;
             if expires_at_ms.is_none_or(|time_ms| now_ms < time_ms) {
                 self.key.set_expiry(expires_at_ms);
                 self.key.insert(EntryName::String, value);
@@ -169,6 +284,7 @@ impl OperationBatch<'_> {
             self.check_limits(&[(name.clone(), Bytes::new())].into())?;
         }
         self.expire_new_key();
+        self.has_written_string |= name == EntryName::String;
         self.key.increment(name, amount);
         Ok(TypedReply::Integer(result))
     }
@@ -203,6 +319,7 @@ impl OperationBatch<'_> {
         let is_allowed = self.key.exists() && conditions.iter().all(holds);
         if is_allowed {
             self.key.set_expiry(new);
+            self.has_written_string = true;
         }
         is_allowed
     }
@@ -216,14 +333,26 @@ impl OperationBatch<'_> {
 
     fn read_string(&mut self) -> TypedResult {
         self.check_type(ValueType::String)?;
-        self.reserve_reply()?;
-        Ok(TypedReply::Previous(self.key.get(&EntryName::String)))
+        self.check_reply_space()?;
+        let previous = self.key.get(&EntryName::String);
+        self.reply_bytes += previous.as_ref().map_or(0, Bytes::len);
+        Ok(TypedReply::Previous(previous))
     }
 
-    /// Fails if the response has no space for another copy of the key's value.
-    fn reserve_reply(&mut self) -> Result<(), TypedError> {
-        self.reply_bytes = TypedError::check_size(self.reply_bytes + self.key_bytes(), REPLY_BYTES_MAX)?;
+    /// Fails if the response has a value already, and no space for a copy of the key's whole value.
+    fn check_reply_space(&self) -> Result<(), TypedError> {
+        if self.reply_bytes > 0 {
+            TypedError::check_size(self.reply_bytes + self.key_bytes(), REPLY_BYTES_MAX)?;
+        }
         Ok(())
+    }
+
+    /// Returns the type of a set or a hash, or `None` if the key does not exist.
+    fn collection_type(&self) -> Result<Option<ValueType>, TypedError> {
+        match value_type(self.key) {
+            Some(found @ ValueType::String) => Err(TypedError::WrongType { expected: ValueType::Set, found }),
+            other => Ok(other),
+        }
     }
 
     fn check_type(&self, expected: ValueType) -> Result<(), TypedError> {

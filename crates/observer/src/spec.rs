@@ -30,6 +30,7 @@ mod sampling;
 mod schema;
 mod topology;
 mod trace;
+mod upgrade;
 mod values;
 mod workload;
 mod ycsb;
@@ -194,15 +195,16 @@ impl ExperimentSpec {
     pub fn to_toml(&self) -> String {
         const SERIALIZABLE: &str = "every setting has a TOML representation";
         let ignored = Vec::from_iter(self.ignored_settings(&[]).filter_map(|it| it.path.split_once('.')));
+        let version = format!("{} = {}\n", upgrade::VERSION_KEY, upgrade::FORMAT_VERSION);
         if ignored.is_empty() {
             // Unlike a `toml::Table`, the spec keeps the order of its settings.
-            return toml::to_string(self).expect(SERIALIZABLE);
+            return version + &toml::to_string(self).expect(SERIALIZABLE);
         }
         let mut file = toml::Table::try_from(self).expect(SERIALIZABLE);
         for (table, key) in ignored {
             file[table].as_table_mut().and_then(|settings| settings.remove(key));
         }
-        file.to_string()
+        version + &file.to_string()
     }
 
     /// Rejects chinwag's own features in the model of another store, whose figures they would falsify.

@@ -26,7 +26,7 @@ mod upgrade;
 
 pub use phases::Phase;
 pub use repetitions::RepeatedRun;
-pub(crate) use upgrade::{OLDEST_SCHEMA_VERSION, upgrade};
+pub(crate) use upgrade::{OLDEST_SCHEMA_VERSION, add_uncertain_counts, upgrade};
 
 /// The version of the schema. It is incremented when a field changes its meaning or is removed.
 pub const SCHEMA_VERSION: u32 = 4;

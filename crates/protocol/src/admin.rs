@@ -300,7 +300,6 @@ pub struct MemberMove {
 /// A bucket's settings. In a request, `None` keeps the current setting, or selects the default for a new
 /// bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "crate::compat::EncodedBucketSettings", into = "crate::compat::EncodedBucketSettings")]
 pub struct BucketSettings {
     /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,

@@ -131,6 +131,18 @@ pub struct BucketCatalog {
     pub buckets: Vec<Bucket>,
 }
 
+/// Encodes a [`BucketCatalog`] as backups and release 0.5 do, for `#[serde(with)]`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(remote = "BucketCatalog")]
+pub struct CatalogFormat1 {
+    cluster: u64,
+    time_ms: u64,
+    nonce: u64,
+    parameters: ClusterParameters,
+    #[serde(with = "chinwag_topology::format_1::buckets")]
+    buckets: Vec<Bucket>,
+}
+
 impl BucketCatalog {
     /// Returns the bucket called `name`, if it exists.
     pub fn bucket(&self, name: &str) -> Option<&Bucket> {

@@ -98,7 +98,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::{Mutation, PutRequest, Request, RequestOptions, Response};
+    use crate::typed::TypedOp;
+    use crate::wire::{Request, RequestOptions, Response, WriteRequest};
 
     proptest! {
         #[test]
@@ -119,9 +120,8 @@ mod tests {
                 consistency: crate::Consistency::All,
                 trace: Some(timeout_ms.into()),
             };
-            let mutation = Mutation::Put { value: value.map(Bytes::from), context: None, expiry: None, idempotency_key: None };
-            let request =
-                Request::Put(PutRequest { bucket, key: key.into(), mutation, options, session: None });
+            let operations = vec![TypedOp::plain_write(value.map(Bytes::from), None)];
+            let request = Request::from(WriteRequest::new(bucket, key.into(), operations, options));
             let bytes = encode(&request);
             prop_assert_eq!(decode(&bytes), Ok(request));
             prop_assert_eq!(decode::<Request>(&bytes[..bytes.len() - 1]).ok(), None);

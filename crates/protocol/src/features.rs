@@ -1,4 +1,5 @@
-//! The kinds of bucket that can execute each [operation](TypedOp). Nodes, gateways and clients all follow this table.
+//! The kinds of bucket that can execute each [operation](TypedOp). Nodes enforce this table, and the Redis gateway
+//! explains it.
 
 use crate::admin::BucketKind::{self, Register, Typed};
 use crate::typed::{NAMES_MAX, OPERATIONS_MAX, SetOptions, TypedOp};
@@ -97,9 +98,9 @@ pub fn check_operations(
         return Err(ErrorResponse::wrong_kind(feature.explain_absence("this operation", bucket, kind))
             .with_hint(hint));
     }
-    if !matches!(kind, Typed | Register) {
+    if kind.has_siblings() {
         return Err(ErrorResponse::wrong_kind(format!(
-            "a list of operations needs a bucket of kind typed or register, but bucket `{bucket}` has kind {kind}"
+            "a list of operations needs a bucket without siblings, but bucket `{bucket}` has kind {kind}"
         ))
         .with_hint("use get, put and delete"));
     }

@@ -1,19 +1,17 @@
-//! Protocol levels, which let releases with the same [`PROTOCOL_VERSION`] add messages.
+//! Protocol levels, which let releases with the same [`PROTOCOL_VERSION`] change their messages.
 //!
-//! Nodes and clients announce their levels in the TLS handshake, by ALPN (RFC 7301), and the handshake selects
-//! the highest level that both sides know. A node closes a connection on which it receives a message that it
-//! cannot decode. The sender of a message that the previous release lacks must therefore check [`protocol_level`] first.
+//! Each release has one level. Nodes and clients announce their levels in the TLS handshake, by ALPN (RFC 7301), and the handshake
+//! selects the highest level that both sides know. A node also knows the level of the previous release, and converts the messages
+//! of such a connection. A client knows only its own level.
 
 use chinwag_topology::ClusterVersion;
 use quinn::crypto::rustls::HandshakeData;
 
 use crate::codec::PROTOCOL_VERSION;
 
-/// The highest protocol level of this build. Each level has all messages of the lower levels.
-///
-/// Each release has one level, which [`ClusterVersion::protocol_level`] returns.
+/// The protocol level of this release.
 pub const PROTOCOL_LEVEL: u16 = ClusterVersion::NEWEST.protocol_level();
-/// The lowest protocol level with which this build connects.
+/// The lowest protocol level that a node of this release knows.
 const PROTOCOL_LEVEL_MIN: u16 = ClusterVersion::OLDEST.protocol_level();
 /// Takes the place of a cluster id in an ALPN name.
 const OTHER_CLUSTER: &str = "other";
@@ -60,11 +58,12 @@ pub(crate) fn alpn_names_in(cluster: Option<u64>, protocol: &str, highest: u16) 
     protocols.chain([protocol.to_owned()]).flat_map(|protocol| alpn_names(&protocol, highest)).collect()
 }
 
-/// Returns the ALPN names of the levels of `protocol` from `highest` down. The names include the protocol
-/// version, so that incompatible builds fail in the handshake.
+/// Returns the ALPN names of the levels of `protocol` from `highest` down.
 pub(crate) fn alpn_names(protocol: &str, highest: u16) -> Vec<Vec<u8>> {
-    (PROTOCOL_LEVEL_MIN..=highest)
-        .rev()
-        .map(|level| format!("{protocol}/{PROTOCOL_VERSION}.{level}").into_bytes())
-        .collect()
+    (PROTOCOL_LEVEL_MIN..=highest).rev().map(|level| alpn_name(protocol, level)).collect()
+}
+
+/// The name includes the protocol version, so that incompatible builds fail in the handshake.
+pub(crate) fn alpn_name(protocol: &str, level: u16) -> Vec<u8> {
+    format!("{protocol}/{PROTOCOL_VERSION}.{level}").into_bytes()
 }

@@ -9,7 +9,8 @@
 //! 2. Messages: [`wire`], [`session`], [`typed`], [`register`], [`staleness`], [`listing`], [`admin`] and
 //!    [`metrics`].
 //! 3. Transport: [`codec`] (encoding), [`frame`] (multiplexing calls on one stream), [`socket`] (UDP
-//!    sockets), [`memory`] (the share of each connection) and [`stall`] (requests that waited in a paused server).
+//!    sockets), [`memory`] (the share of each connection), [`stall`] (requests that waited in a paused server) and
+//!    [`deadline`] (writes that were delayed on their way).
 //!
 //! Only the items that `chinwag-client` re-exports have a stable API.
 
@@ -17,9 +18,8 @@ pub mod admin;
 pub mod auth;
 pub mod bulk;
 pub mod codec;
-pub mod compat;
 mod consistency;
-pub mod draft;
+pub mod deadline;
 pub mod erasure;
 mod error;
 pub mod features;
@@ -32,8 +32,9 @@ pub mod memory;
 pub mod metrics;
 #[cfg(feature = "pinned")]
 pub mod pinned;
-mod put;
+mod read;
 pub mod register;
+mod request;
 pub mod secret;
 pub mod session;
 pub mod sizes;
@@ -43,6 +44,7 @@ pub mod stall;
 pub mod tls;
 pub mod typed;
 pub mod wire;
+mod write;
 
 pub use level::{PROTOCOL_LEVEL, PeerCluster, protocol_level};
 pub use secret::{ClusterSecret, SecretError};

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::compat::always_some;
 use crate::wire::{Consistency, ErrorResponse};
 
 /// The maximum number of keys in a page.
@@ -160,7 +159,6 @@ pub struct PollRequest {
     /// The nodes that have failed a comparison. Their logs are read only if the other nodes are too few.
     pub avoided: BTreeSet<u64>,
     /// The configuration epoch in which the watch last caught up, or was reset.
-    #[serde(with = "always_some")]
     pub epoch: u64,
 }
 
@@ -176,7 +174,6 @@ pub struct PollResponse {
     /// True if the ranges come from enough replicas for the watch to catch up.
     pub is_complete: bool,
     /// The current configuration epoch.
-    #[serde(with = "always_some")]
     pub epoch: u64,
 }
 

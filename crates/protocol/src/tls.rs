@@ -33,7 +33,7 @@ pub use self::rejection::{
 pub use self::remote::RemoteParty;
 pub use self::x509::earliest_expiry;
 use crate::auth::AccessToken;
-use crate::level::{PROTOCOL_LEVEL, alpn_names, alpn_names_in};
+use crate::level::{PROTOCOL_LEVEL, alpn_name, alpn_names, alpn_names_in};
 use crate::secret::ClusterSecret;
 
 /// The ALPN protocol names for request streams and for gossip datagrams, without the version.
@@ -72,7 +72,7 @@ pub struct TlsEnvironment {
     pub provider: Arc<CryptoProvider>,
     /// The wall clock against which certificates are validated.
     pub time: Arc<dyn TimeProvider>,
-    /// The highest protocol level to announce. Only tests of upgrades choose a level below [`PROTOCOL_LEVEL`].
+    /// The highest protocol level to announce to peers. Only tests of upgrades choose a level below [`PROTOCOL_LEVEL`].
     pub protocol_level: u16,
 }
 
@@ -287,7 +287,11 @@ impl TlsIdentity {
                 .with_protocol_versions(&[&version::TLS13])?
                 .with_root_certificates(root_store(&self.certificates.authorities)?)
                 .with_client_auth_cert(self.certificates.chain.clone(), self.certificates.key.clone_key())?;
-        config.alpn_protocols = alpn_names_in(self.cluster, self.protocol, self.tls.protocol_level);
+        config.alpn_protocols = if self.kind == EndpointKind::Client {
+            vec![alpn_name(self.protocol, PROTOCOL_LEVEL)]
+        } else {
+            alpn_names_in(self.cluster, self.protocol, self.tls.protocol_level)
+        };
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config.try_into()?)
     }
@@ -302,7 +306,9 @@ impl TlsIdentity {
         let mut protocols = alpn_names_in(self.cluster, self.protocol, self.tls.protocol_level);
         if self.protocol == ALPN_REQUESTS {
             verifier = Arc::new(remote::TokenCertificateVerifier(verifier));
-            protocols.extend(alpn_names(ALPN_CLIENT, self.tls.protocol_level));
+            // A node that announces a lower level to its peers still serves the clients of this build.
+            protocols.push(alpn_name(ALPN_REQUESTS, PROTOCOL_LEVEL));
+            protocols.extend(alpn_names(ALPN_CLIENT, PROTOCOL_LEVEL));
         }
         let mut config =
             rustls::ServerConfig::builder_with_details(self.tls.provider.clone(), self.tls.time.clone())

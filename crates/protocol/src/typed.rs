@@ -1,4 +1,4 @@
-//! The operations on one key of a `typed` or `register` bucket, the values of typed buckets, and the expiry of keys.
+//! The operations on one key, the values of typed buckets, and the expiry of keys.
 //!
 //! Each operation behaves like the Redis command that its description names. In a typed bucket, it sees the state that the
 //! coordinator knows after it has read the key at the request's consistency level. In a register, it is linearizable.

@@ -1,7 +1,6 @@
-//! The client protocol: the requests that a client sends to a coordinator, and the responses.
+//! The client protocol: the [requests](Request) that a client sends to a coordinator, and the responses.
 //! [`crate::codec`] encodes them.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,38 +8,35 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use chinwag_membership::{MemberState, N_MAX};
-pub use chinwag_topology::Capability;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::admin::{
-    BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan, ReplicationChange, RingChange,
-};
-use crate::auth::{AccessRequest, AccessResponse, Announcement};
-use crate::bulk::{BulkRequest, BulkResponse};
+use crate::admin::{BucketKind, BucketSettings, ClusterLinks, ClusterStatus, RebalancePlan};
+use crate::auth::AccessResponse;
+use crate::bulk::BulkResponse;
 pub use crate::consistency::{Consistency, ConsistencyError};
-use crate::erasure::{ErasureRequest, ErasureResponse, ErasureStart};
+use crate::erasure::{ErasureResponse, ErasureStart};
 pub use crate::error::{ErrorCode, ErrorResponse};
 use crate::hot_keys::HotKeyReport;
-use crate::listing::{CompareRequest, CompareResponse, ListRequest, ListResponse, PollRequest, PollResponse};
+use crate::listing::{CompareResponse, ListResponse, PollResponse};
 use crate::metrics::Metric;
-pub use crate::put::{Mutation, PutRequest};
-use crate::register::{
-    Expectation, OperationId, RegisterList, RegisterOperation, RegisterRequest, RegisterResponse,
-    RegisterUpdate,
+pub use crate::read::{ReadRequest, ReadSelection};
+use crate::register::{OperationId, RegisterResponse};
+pub use crate::request::{
+    BucketRequest, ClusterRequest, KeyRequest, KeysRequest, NodeRequest, Request, RequestHandlers,
+    RequestLane, RoutingRequest,
 };
-use crate::session::WireSessionToken;
 use crate::sizes::ClusterSizes;
-use crate::staleness::{MaxStaleness, Staleness};
-use crate::stall::WriteScope;
+use crate::staleness::Staleness;
 use crate::typed::{Ttl, TypedResult, TypedValue};
+pub use crate::write::{PlainWrite, WriteBasis, WriteIdentity, WriteRequest};
 
 /// The highest allowed value size limit, in bytes. It also limits the total size of a key's siblings at the
 /// coordinator of a put. A key's state therefore fits into one message even if the maximum number of replicas
 /// all coordinate puts.
 pub const VALUE_BYTES_LIMIT: usize = 2 << 20;
 
-/// The options of a get or put.
+/// The options of a read or a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestOptions {
     /// The number of replicas that must respond.
@@ -68,253 +64,74 @@ pub trait RequestHandler: fmt::Debug + Send + Sync {
     fn new_group(self: Arc<Self>) -> Option<Arc<dyn RequestHandler>> {
         None
     }
+
+    /// Returns the node's [ordering time](crate::deadline) in milliseconds. The default is `None`, which means that the time is unknown.
+    fn ordering_time_ms(&self) -> Option<u64> {
+        None
+    }
 }
 
-/// A request from a client.
+/// A response as it travels to a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
-    /// Reads a key.
-    Get {
-        /// The key's bucket. `None` means `default`.
-        bucket: Option<String>,
-        /// The key, 1 byte to 4 KiB.
-        key: Bytes,
-        /// The consistency level, timeout and other options.
-        options: RequestOptions,
-        /// Reads only this node's own copy, without contacting peers and without read repair.
-        local: bool,
-        /// How stale the result may be.
-        max_staleness: MaxStaleness,
-        /// Also returns the [`CausalMetadata`], for tools that measure the cluster.
-        include_metadata: bool,
-        /// The session token, if the request belongs to a session.
-        session: Option<WireSessionToken>,
-        /// If the session depends on permanently lost writes, abandons those writes for all sessions and
-        /// serves the read.
-        accept_loss: bool,
-        /// If the key is a set or a hash, returns only these members or fields, and no time to live. An empty
-        /// list selects the whole value.
-        entries: Vec<Bytes>,
-    },
-    /// Writes a value, deletes a key, or applies operations to a typed key.
-    Put(PutRequest),
-    /// Returns this node's member list.
-    Members,
-    /// Returns the replicas of each partition.
-    Ring {
-        /// The bucket whose placement is returned. `None` means `default`.
-        bucket: Option<String>,
-    },
-    /// Returns the position, partition and preference list of a key.
-    Locate {
-        /// The key's bucket. `None` means `default`.
-        bucket: Option<String>,
-        /// The key.
-        key: Bytes,
-    },
-    /// Returns one page of the records that this node stores.
-    Dump {
-        /// The previous page's `next`, or `None` for the first page.
-        after: Option<Bytes>,
-    },
-    /// Runs one round of anti-entropy with the peers and partitions in the scope.
-    Repair(RepairScope),
-    /// Returns when this node's Merkle trees were last compared with, and equal to, those of its peers.
-    AntiEntropy {
-        /// The partition to report. `None` means all partitions.
-        partition: Option<u16>,
-    },
-    /// Returns this node's metrics.
-    Metrics,
-    /// A long poll for membership changes since the previous response.
-    WatchMembers {
-        /// The `cursor` of the previous response. With `None`, the node responds immediately with its member
-        /// list.
-        after: Option<WatchCursor>,
-        /// The maximum time to wait for a change, in milliseconds.
-        wait_ms: u32,
-    },
-    /// Returns the status of the cluster, after every member has probed its links.
-    Status,
-    /// Adds, decommissions or removes nodes. The response is sent once the new configuration is decided;
-    /// partitions move afterwards.
-    ChangeRing(RingChange),
-    /// Makes this node the only voter, to recover from the permanent loss of a majority of the voters.
-    Recover {
-        /// Only checks whether the recovery would proceed.
-        dry_run: bool,
-    },
-    /// Returns the settings of all buckets.
-    Buckets,
-    /// Creates a bucket, unless it already exists with the same settings.
-    CreateBucket(BucketSettings),
-    /// Changes the limits of a bucket.
-    SetBucket(BucketSettings),
-    /// A readiness check. It fails unless this node is a member of the ring, and has copied the data that it has lost
-    /// with a data directory.
-    Ready,
-    /// Reads or changes a register.
-    Register(RegisterRequest),
-    /// Returns a unique operation id, from which a client derives the ids of its register changes.
-    FirstId,
-    /// Resumes the registers that have lost too many replicas, from the copies that remain.
-    Salvage {
-        /// Only reports the affected partitions.
-        dry_run: bool,
-    },
-    /// Returns one page of keys.
-    List(ListRequest),
-    /// Keeps the position of a variant that only release 0.3 used. No client sends this variant.
-    Reserved,
-    /// Returns the zones of this node and of all members.
-    Zones,
-    /// Reads or changes roles and credentials.
-    Access(AccessRequest),
-    /// Exports or imports the keys of a bucket.
-    Bulk(Box<BulkRequest>),
-    /// Deletes the bucket of this name, with all its keys.
-    DeleteBucket(String),
-    /// Returns the addresses at which the reachable members serve the Redis protocol.
-    RespAddresses,
-    /// Reports Redis commands that a gateway has refused, so that the cluster's status can show them. Each
-    /// command's name has the number of refusals since the gateway's previous report.
-    ReportRefusals(BTreeMap<String, u64>),
-    /// Returns one page of the keys that are in conflict.
-    ListConflicts(ListRequest),
-    /// Returns the state of the links between all members.
-    Links,
-    /// Raises the cluster version to the newest one that this node supports.
-    Upgrade,
-    /// Changes a replication factor, and responds as `ChangeRing` does.
-    ChangeReplication(ReplicationChange),
-    /// Like `Status`, but a large cluster does not probe its links.
-    QuickStatus,
-    /// A long poll for changed keys.
-    Poll(Box<PollRequest>),
-    /// Returns one page of the keys that a watch must read from its new replicas.
-    Compare(Box<CompareRequest>),
-    /// Returns the keys that have lately cost the cluster the most.
-    HotKeys {
-        /// The bucket whose keys are returned. `None` means all buckets.
-        bucket: Option<String>,
-    },
-    /// Returns the sizes of the buckets, and the free space of the members' disks.
-    Sizes,
-    /// Records in the audit log that the client is about to change many keys.
-    Announce(Box<Announcement>),
-    /// Returns the start of an erasure. Changes nothing.
-    BeginErasure,
-    /// Takes a part of a step of an erasure.
-    Erase(Box<ErasureRequest>),
-    /// Creates a cluster, unless this node or a node that it knows belongs to one.
-    Init,
-    /// Lets the partitions whose replicas have all lost their data directories continue without that data.
-    AcceptLostPartitions {
-        /// Only reports the lost partitions.
-        dry_run: bool,
-    },
-    /// Syncs the recent writes to a bucket, whatever the nodes' durability. Fails if a power loss may have taken any of them.
-    Sync {
-        /// The bucket.
-        bucket: String,
-        /// The common prefix of the written keys, for which the client needs the permission to write.
-        prefix: Bytes,
-        /// The time since the first of the writes, in milliseconds. All of them must have had a strict quorum.
-        age_ms: u64,
-    },
-}
-
-impl Request {
-    /// Returns true if the request takes a time that depends on the amount of data. Such a request has no deadline.
-    /// The node sends keepalives until it responds, and the client waits for as long as they arrive.
-    pub const fn is_transfer(&self) -> bool {
-        matches!(self, Self::Bulk(_) | Self::Repair(_) | Self::Erase(_))
-    }
-
-    /// Returns true if the request only reads data, so that a node may execute it again.
-    pub fn is_read(&self) -> bool {
-        match self {
-            Self::Register(request) => request.operation == RegisterOperation::Read,
-            _ => {
-                matches!(
-                    self,
-                    Self::Get { .. }
-                        | Self::List(_)
-                        | Self::ListConflicts(_)
-                        | Self::Compare(_)
-                        | Self::Dump { .. }
-                )
-            }
-        }
-    }
-
-    /// Returns the timeout in milliseconds of a read, a write or a listing, and `None` for other requests.
-    pub fn timeout_ms(&self) -> Option<u32> {
-        match self {
-            Self::Get { options, .. } | Self::Put(PutRequest { options, .. }) => Some(options.timeout_ms),
-            Self::Register(request) => Some(request.timeout_ms),
-            Self::List(request) | Self::ListConflicts(request) => Some(request.coverage.timeout_ms),
-            Self::Compare(request) => Some(request.page.coverage.timeout_ms),
-            _ => None,
-        }
-    }
-
-    /// Returns the capability that a node needs in order to decode the request, unless every supported release can.
-    pub fn capability(&self) -> Option<Capability> {
-        match self {
-            Self::Init => Some(Capability::Init),
-            Self::Register(RegisterRequest {
-                operation:
-                    RegisterOperation::RegisterUpdate(RegisterUpdate { expect, .. })
-                    | RegisterOperation::Apply(RegisterList { expect, .. }),
-                ..
-            }) if matches!(expect, Some(Expectation::Present | Expectation::AnyVersion(_))) => {
-                Some(Capability::BroadExpectations)
-            }
-            Self::Sync { .. } => Some(Capability::Sync),
-            Self::AcceptLostPartitions { .. } => Some(Capability::LostDirectories),
-            _ => None,
-        }
-    }
-
-    /// Returns the key of a get, a put or a register operation.
-    pub const fn key(&self) -> Option<&Bytes> {
-        match self {
-            Self::Get { key, .. }
-            | Self::Put(PutRequest { key, .. })
-            | Self::Register(RegisterRequest { key, .. }) => Some(key),
-            _ => None,
-        }
-    }
-
-    /// Returns the versions that the request can replace. A read replaces none.
-    pub fn write_scope(&self) -> WriteScope {
-        match self {
-            Self::Put(put) => put.mutation.write_scope(),
-            Self::Register(RegisterRequest {
-                operation: RegisterOperation::RegisterUpdate(update), ..
-            }) => WriteScope::of_register_change(update.expect.as_ref()),
-            Self::Register(RegisterRequest { operation: RegisterOperation::Apply(list), .. }) => {
-                WriteScope::of_register_list(list.expect.as_ref())
-            }
-            _ => WriteScope::Seen,
-        }
-    }
+pub struct TimedResponse {
+    /// The response.
+    pub response: Response,
+    /// The node's [ordering time](crate::deadline) in milliseconds, if the node knows that time.
+    pub ordering_time_ms: Option<u64>,
 }
 
 /// A coordinator's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// The response to a get.
+    /// The request failed, entirely or in part. Any request can get this response.
+    Error(ErrorResponse),
+    /// The request succeeded, and has no result.
+    Done,
+
+    /// The response to a `Read` of a key that is not a register.
     Get(GetResponse),
-    /// Keeps the position of a variant that only release 0.2 used. No node sends this variant.
-    Reserved,
+    /// The response to a `Write` of a key that is not a register.
+    Put(PutResponse),
+    /// The response to a `Read`, a `Write` or a `Resolve` of a register.
+    Register(RegisterResponse),
+
+    /// The response to `List` and `ListConflicts`.
+    List(ListResponse),
+    /// The response to `Poll`.
+    Poll(PollResponse),
+    /// The response to `Compare`.
+    Compare(CompareResponse),
+    /// The response to `Bulk`.
+    Bulk(BulkResponse),
+    /// The response to `BeginErasure`.
+    ErasureBegun(ErasureStart),
+    /// The response to `Erase`.
+    Erased(ErasureResponse),
+
     /// The response to `Members`, sorted by name.
     Members(Vec<MemberInfo>),
     /// The response to `Ring`.
     Ring(RingInfo),
     /// The response to `Locate`.
     Locate(LocateResponse),
+    /// The response to `Zones`.
+    Zones(ZoneInfo),
+    /// The response to `RespAddresses`, with each address in the form `HOST:PORT`.
+    RespAddresses(Vec<String>),
+    /// The response to `FirstId`.
+    FirstId(OperationId),
+
+    /// The response to `Buckets` and to a change of a bucket: the settings of every bucket, sorted by name.
+    Buckets(Vec<BucketSettings>),
+    /// The response to `Sizes`.
+    Sizes(ClusterSizes),
+    /// The response to `HotKeys`.
+    HotKeys(HotKeyReport),
+
+    /// The response to `Metrics`.
+    Metrics(Vec<Metric>),
+    /// The response to `WatchMembers`.
+    WatchMembers(WatchResponse),
     /// The response to `Dump`.
     Dump(DumpPage),
     /// The response to `Repair`.
@@ -322,69 +139,22 @@ pub enum Response {
     /// The response to `AntiEntropy`. It has one entry for each replica group and each peer that also
     /// replicates the group, or was compared for it since this node started.
     AntiEntropy(Vec<AntiEntropyStatus>),
-    /// The request failed, entirely or in part. Any request can get this response.
-    Error(ErrorResponse),
-    /// The response to `Metrics`.
-    Metrics(Vec<Metric>),
-    /// The response to `WatchMembers`.
-    WatchMembers(WatchResponse),
-    /// Keeps the position of a form of `Status` that only release 0.3 used. No node sends this variant.
-    ReservedStatus,
-    /// Keeps the position of a form of `Plan` that only release 0.3 used. No node sends this variant.
-    ReservedPlan,
-    /// The response to all bucket requests: the settings of every bucket, sorted by name.
-    Buckets(Vec<BucketSettings>),
-    /// The response to `Ready`.
-    Ready,
-    /// The response to `Register`.
-    Register(RegisterResponse),
-    /// The response to `FirstId`.
-    FirstId(OperationId),
-    /// The response to `Salvage` and `AcceptLostPartitions`: the affected partitions.
-    Salvage(Vec<u16>),
-    /// The response to `List` and `ListConflicts`.
-    List(ListResponse),
-    /// Keeps the position of a form of `Poll` that only release 0.4 used. No node sends this variant.
-    ReservedPoll,
-    /// The response to `Zones`.
-    Zones(ZoneInfo),
-    /// The response to `Access`.
-    Access(AccessResponse),
-    /// The response to `Bulk`.
-    Bulk(BulkResponse),
-    /// The response to `RespAddresses`, with each address in the form `HOST:PORT`.
-    RespAddresses(Vec<String>),
-    /// The response to `ReportRefusals`.
-    RefusalsReported,
-    /// The response to a put or delete.
-    Put(PutResponse),
-    /// The response to `Links`.
-    Links(ClusterLinks),
+
     /// The response to `Status`, `Recover` and `Upgrade`.
     Status(Box<ClusterStatus>),
-    /// The response to `ChangeRing` and `ChangeReplication`.
-    Plan(RebalancePlan),
-    /// The response to `Poll`.
-    Poll(PollResponse),
-    /// The response to `Compare`.
-    Compare(CompareResponse),
-    /// The response to `HotKeys`.
-    HotKeys(HotKeyReport),
-    /// The response to `Sizes`.
-    Sizes(ClusterSizes),
-    /// The response to `Announce`.
-    Announced,
-    /// The response to `BeginErasure`.
-    ErasureBegun(ErasureStart),
-    /// The response to `Erase`.
-    Erased(ErasureResponse),
+    /// The response to `Links`.
+    Links(ClusterLinks),
     /// The response to `Init`.
     Initialized {
         /// True if this request has created the cluster.
         created: bool,
     },
-    /// The response to `Sync`.
-    Synced,
+    /// The response to `ChangeRing` and `ChangeReplication`.
+    Plan(RebalancePlan),
+    /// The response to `Salvage` and `AcceptLostPartitions`: the affected partitions.
+    Salvage(Vec<u16>),
+    /// The response to `Access`.
+    Access(AccessResponse),
 }
 
 /// A dot, which identifies a version: the actor id of the replica that coordinated the write, and that
@@ -416,6 +186,9 @@ pub struct GetResponse {
     pub collection: Option<TypedValue>,
     /// The key's time to live. `None` if the key is missing or has a value that does not expire.
     pub ttl: Option<Ttl>,
+    /// The reply to each operation of [`ReadSelection::Replies`]. The response then describes no versions, unless the request has
+    /// asked for metadata.
+    pub replies: Vec<TypedResult>,
 }
 
 /// One of a key's concurrent values.
@@ -454,7 +227,7 @@ pub struct PutResponse {
     pub replicas: Vec<String>,
     /// The sealed session state for the session's next request. It is empty outside a session.
     pub session: Bytes,
-    /// The result of each operation of a [`Mutation::Apply`]. It is empty for any other mutation.
+    /// The reply to each operation, if the request [wants them](WriteRequest::wants_replies).
     pub replies: Vec<TypedResult>,
     /// The number of values and conflicting deletes that the coordinator's replica has after the write. `None` in a
     /// bucket without siblings.
@@ -579,9 +352,8 @@ pub struct RingInfo {
     pub n: u8,
     /// True if the keys are the integers 0 to 255, as in the preset `four-node`.
     pub integer_keys: bool,
-    /// True if the keys are registers. Register operations are fastest if all clients use the same replica as
-    /// coordinator.
-    pub has_registers: bool,
+    /// The bucket's kind. The operations on a register are fastest if all clients use the same replica as coordinator.
+    pub kind: BucketKind,
     /// The member names to which the indices in the preference lists refer.
     pub members: Vec<String>,
     /// The preference list of each partition, in ring order. Each entry is an index into the list of member

@@ -116,6 +116,8 @@ pub enum SafetyRule {
     StallRejectsWaitingWrites,
     /// The stall rule also applies in a bucket with siblings, where a put without a context replaces deletes.
     StallRuleCoversSiblings,
+    /// No node orders a write after its deadline.
+    WriteDeadline,
     /// A put with an empty context conflicts with a delete, unlike a put without a context.
     EmptyContextIsAContext,
     /// A background transfer times out only if it makes no progress, and keeps the parts that have arrived.

@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::clients::RegisterClients;
 use crate::error::ClusterError;
 use crate::testbed::Testbed;
 
@@ -284,7 +285,24 @@ impl SimCluster {
     /// Fails if the clients of an earlier call still exist, because all clients share one socket address.
     pub fn connect(&mut self) -> Result<BTreeMap<String, Client>, ClusterError> {
         let addresses = self.addresses.iter().map(|(name, address)| (name, *address));
-        self.testbed.clients(&self.secret, addresses, &mut self.rng)
+        self.testbed.client_network().clients(&self.secret, addresses, &mut self.rng)
+    }
+
+    /// Creates a client of `node` on the host called `host`, whose links can fail like those of a node.
+    ///
+    /// # Errors
+    /// Fails if the socket or the certificate cannot be created.
+    ///
+    /// # Panics
+    /// Panics if `node` has no [address](Self::address) yet.
+    pub fn client_on(&self, host: &str, node: &str, rng: &mut StdRng) -> Result<Client, ClusterError> {
+        let (endpoint, config) = self.testbed.client_host(host, &self.secret, rng)?;
+        Ok(Client::with_quic(endpoint, config, &[self.addresses[node]])?)
+    }
+
+    /// Returns the source of the clients that the nodes' gateways need for registers. `seed` determines their randomness.
+    pub fn register_clients(&self, seed: u64) -> RegisterClients {
+        RegisterClients::new(self.testbed.client_network(), self.secret.clone(), StdRng::seed_from_u64(seed))
     }
 
     /// Returns a hash of all packets that were sent so far, or `None` if the network is not simulated.

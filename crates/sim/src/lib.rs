@@ -8,6 +8,7 @@
 //! and pauses nodes, and has an example. A [`Testbed`] builds the environment of each node, and [`Disks`]
 //! selects the storage engine. An [`InterceptedEngine`] lets a test make an engine misbehave.
 
+mod clients;
 mod cluster;
 mod congestion;
 mod disks;
@@ -18,6 +19,7 @@ pub mod testing;
 
 pub use chinwag_fuzz_net::virtual_time_runtime;
 pub use chinwag_node::storage::{EngineInterceptor, InterceptedEngine};
+pub use clients::RegisterClients;
 pub use cluster::SimCluster;
 pub use disks::Disks;
 pub use error::ClusterError;

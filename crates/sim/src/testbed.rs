@@ -11,14 +11,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use std::{io, iter};
 
-use chinwag_client::{Client, ClusterSecret, EndpointKind, TlsEnvironment, TlsIdentity, client};
+use chinwag_client::{ClusterSecret, TlsEnvironment};
 use chinwag_fuzz_net::{
     ClockOffset, DiskDurability, DiskFault, FaultTable, FaultySocket, Scenario, SimNet, SimRuntime,
     SimSocket, SimulationSettings,
 };
 use chinwag_node::storage::{DiskEngine, DiskOptions, Durability, Engine};
 use chinwag_node::{Environment, RequestTracer, SocketFactory, UdpSockets, WallClock};
-use chinwag_protocol::ids::{SeededIds, initial_id_provider};
 use chinwag_protocol::pinned;
 use quinn::rustls::pki_types::UnixTime;
 use quinn::rustls::time_provider::TimeProvider;
@@ -27,6 +26,7 @@ use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::clients::ClientNetwork;
 use crate::congestion::InitialWindow;
 use crate::disks::{DiskKind, Disks};
 use crate::error::ClusterError;
@@ -47,10 +47,6 @@ const TASK_EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STARTUP_SYNCS_MAX: usize = 16;
 /// The wall time at which every simulation begins.
 const SIMULATED_START: Duration = Duration::from_secs(1_800_000_000);
-/// The address of all simulated clients.
-const SIMULATED_CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
-/// The address of the client hosts that have a name in the fault table.
-const NAMED_CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 2);
 /// The one-way delay between a client and a node, unless a scenario sets it.
 const CLIENT_LATENCY: Duration = Duration::from_millis(1);
 /// The port on which a simulated node accepts clients and peers.
@@ -309,22 +305,16 @@ impl Testbed {
         Ok((self.environment_hook.0)(node, environment))
     }
 
-    /// Creates a client for each node in `addresses`, by node name. All clients share one socket.
-    pub(crate) fn clients<'a>(
-        &self,
-        secret: &ClusterSecret,
-        addresses: impl Iterator<Item = (&'a String, SocketAddr)>,
-        rng: &mut StdRng,
-    ) -> Result<BTreeMap<String, Client>, ClusterError> {
-        let (endpoint, identity) = self.client_endpoint(None, secret, rng)?;
-        let client = |(name, address): (&String, SocketAddr)| {
-            let config = client_config(&identity, rng)?;
-            Ok((name.clone(), Client::with_quic(endpoint.clone(), config, &[address])?))
+    pub(crate) fn client_network(&self) -> ClientNetwork {
+        let net = match &self.kind {
+            TestbedKind::Live { .. } => None,
+            TestbedKind::Simulated { net, .. } => Some(net.clone()),
         };
-        addresses.map(client).collect()
+        let (table, runtime) = (self.table.clone(), self.runtime.clone());
+        ClientNetwork { net, table, runtime, true_time: self.true_time.clone() }
     }
 
-    /// Creates a QUIC endpoint and its configuration, for [`Client::with_quic`]. On a simulated network, the
+    /// Creates a QUIC endpoint and its configuration, for [`chinwag_client::Client::with_quic`]. The
     /// endpoint belongs to a host called `name`, whose links can fail like those of a node.
     ///
     /// # Errors
@@ -335,34 +325,7 @@ impl Testbed {
         secret: &ClusterSecret,
         rng: &mut StdRng,
     ) -> Result<(quinn::Endpoint, quinn::ClientConfig), ClusterError> {
-        let (endpoint, identity) = self.client_endpoint(Some(name), secret, rng)?;
-        Ok((endpoint, client_config(&identity, rng)?))
-    }
-
-    fn client_endpoint(
-        &self,
-        host: Option<&str>,
-        secret: &ClusterSecret,
-        rng: &mut StdRng,
-    ) -> Result<(quinn::Endpoint, TlsIdentity), ClusterError> {
-        let identity = TlsIdentity::mint(secret, EndpointKind::Client, rng.random())?;
-        Ok(match &self.kind {
-            TestbedKind::Live { .. } => {
-                (quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?, identity)
-            }
-            TestbedKind::Simulated { net, .. } => {
-                let socket = match host {
-                    Some(host) => net.bind((NAMED_CLIENT_IP, 0).into(), host)?,
-                    None => net.bind_client((SIMULATED_CLIENT_IP, SIMULATED_PORT).into())?,
-                };
-                let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &rng.random::<[u8; 32]>());
-                let mut config = quinn::EndpointConfig::new(Arc::new(reset_key));
-                config.rng_seed(Some(rng.random())).cid_generator(SeededIds::factory(rng));
-                let runtime = self.runtime.for_node("clients");
-                let endpoint = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
-                (endpoint, identity.with_tls(pinned::tls(rng.random(), self.true_time.now())))
-            }
-        })
+        self.client_network().host(name, secret, rng)
     }
 
     /// Waits until simulated disks have finished the syncs of starting nodes. On a slow disk, those syncs would
@@ -488,13 +451,6 @@ impl Testbed {
             || Arc::new(SkewedClock { true_time: self.true_time.clone(), offset_nanos: AtomicI64::new(0) });
         self.clocks.entry(node.to_owned()).or_insert_with(accurate_clock).clone()
     }
-}
-
-/// Returns a client's QUIC configuration, with connection ids that are drawn from `rng`.
-fn client_config(identity: &TlsIdentity, rng: &mut StdRng) -> Result<quinn::ClientConfig, ClusterError> {
-    let mut config = client::quic_config(identity)?;
-    config.initial_dst_cid_provider(initial_id_provider(rng));
-    Ok(config)
 }
 
 /// Tells a live node that no crash loses its unsynced writes. The node would otherwise repair itself after each crash, unlike a

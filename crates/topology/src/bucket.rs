@@ -6,7 +6,6 @@ use std::time::Duration;
 use chinwag_membership::{ClusterParameters, ReplicationFactor};
 use serde::{Deserialize, Serialize};
 
-use crate::compat::EncodedBucket;
 use crate::{ReadPolicy, ReplicationClass};
 
 /// How a bucket resolves concurrent writes to a key.
@@ -87,7 +86,6 @@ impl fmt::Display for BucketKind {
 
 /// The settings of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "EncodedBucket", into = "EncodedBucket")]
 pub struct Bucket {
     /// The bucket's name: 1 to 64 letters, digits, `.`, `_` or `-`.
     pub name: String,

@@ -224,7 +224,11 @@ impl ClusterConfiguration {
         if let Some(name) = &change.delete_bucket {
             next.delete_bucket(name);
         }
-        if let Some(version) = change.version.filter(|&version| version > self.version) {
+        if self.needs_migration() {
+            next.check_support(ClusterVersion::NEWEST, &reports)?;
+            next.raise_version(ClusterVersion::OLDEST, &reports)?;
+        }
+        if let Some(version) = change.version.filter(|&version| version > next.version) {
             next.raise_version(version, &reports)?;
         }
         if self.id.epoch() == 0 {

@@ -7,9 +7,9 @@ use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
 use crate::classes::Classes;
-use crate::compat::{EncodedConfiguration, UNDECIDED_VERSION};
+use crate::encoding::PackedConfiguration;
+use crate::format_1::UNDECIDED_VERSION;
 use crate::placement::Placements;
-use crate::version::UnsupportedVersion;
 use crate::{Bucket, ClusterVersion, ConfigurationId, EpochTag, Placement, ReplicaGroup, ReplicationClass};
 use chinwag_membership::{ClusterParameters, Name, NodeId, Ring, Tokens};
 
@@ -20,7 +20,7 @@ pub type StorageId = u64;
 
 /// The cluster's members, voters, buckets and replica placement at one epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "EncodedConfiguration", into = "EncodedConfiguration")]
+#[serde(from = "PackedConfiguration", into = "PackedConfiguration")]
 pub struct ClusterConfiguration {
     pub(crate) id: ConfigurationId,
     pub(crate) version: ClusterVersion,
@@ -186,13 +186,10 @@ impl ClusterConfiguration {
         self.version
     }
 
-    /// Checks that this build can run in a cluster with this configuration.
-    ///
-    /// # Errors
-    /// [`UnsupportedVersion`] if the cluster has decided on a version below [`ClusterVersion::OLDEST`].
-    pub fn check_version(&self) -> Result<(), UnsupportedVersion> {
-        let is_supported = self.version >= ClusterVersion::OLDEST || self.id.epoch() == 0;
-        if is_supported { Ok(()) } else { Err(UnsupportedVersion(self.version)) }
+    /// Returns true if the cluster has decided on a version below [`ClusterVersion::OLDEST`]. The [next](Self::next) configuration then has
+    /// that version, and needs the reports of all members that remain.
+    pub fn needs_migration(&self) -> bool {
+        self.version < ClusterVersion::OLDEST && self.id.epoch() > 0
     }
 
     /// Returns the parameters that were fixed when the cluster was bootstrapped.
@@ -294,6 +291,6 @@ impl ClusterConfiguration {
 
 /// Returns the first 8 bytes of the MD5 hash of the encoded `configuration`, as a big-endian integer.
 pub(crate) fn digest(configuration: &ClusterConfiguration) -> u64 {
-    let hash = Md5::digest(postcard::to_vec(configuration).expect("a configuration always encodes"));
+    let hash = Md5::digest(configuration.canonical_bytes());
     u64::from_be_bytes(*hash.first_chunk().expect("an MD5 hash has 16 bytes"))
 }

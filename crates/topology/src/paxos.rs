@@ -21,7 +21,7 @@ pub type ProposedConfiguration = Arc<ClusterConfiguration>;
 pub struct VoterState {
     /// The newest decided configuration that this node knows.
     pub configuration: ProposedConfiguration,
-    acceptor: AcceptorState<ProposedConfiguration>,
+    pub(crate) acceptor: AcceptorState<ProposedConfiguration>,
     /// The id of the data directory that holds this state. It is stored outside this record, because a
     /// restored copy keeps the record. A restored node may have forgotten promises, so it must not
     /// inherit the id that entitles it to vote.

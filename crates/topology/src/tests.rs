@@ -477,7 +477,7 @@ fn an_unreported_zone_forms_a_quorum_except_for_registers() {
 fn first_decision_sets_the_version_that_all_reporting_members_support() {
     let members = [0, 1].map(|number| (name(number), Tokens::default()));
     let listed = ClusterConfiguration::from_member_list(parameters(1, 2), Vec::new(), members);
-    assert!(listed.check_version().is_ok() && !listed.version().supports(Capability::Init));
+    assert!(!listed.needs_migration() && !listed.version().supports(Capability::Sync));
     for oldest in [ClusterVersion::OLDEST, ClusterVersion::NEWEST] {
         let report = |supported_version| NodeReport {
             configuration_id: listed.id().clone(),

@@ -4,26 +4,26 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// A format or feature that some supported release lacks.
 ///
 /// A capability is deleted, together with the code for its absence, once [`ClusterVersion::OLDEST`] supports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Capability {
-    /// A node creates a cluster on request, and only then.
-    Init,
     /// A node knows which replicas it has lost with its data directory, and accepts their loss on request.
     LostDirectories,
     /// A node syncs its writes on request.
     Sync,
-    /// A change of a register can expect any value, or one of several versions.
-    BroadExpectations,
+    /// A primary answers all reads in a forwarded list of operations.
+    ForwardedReads,
 }
 
 impl Capability {
     /// Returns the version that has introduced the capability.
     pub const fn since(self) -> ClusterVersion {
         match self {
-            Self::Init | Self::LostDirectories | Self::Sync | Self::BroadExpectations => ClusterVersion::V0_6,
+            Self::LostDirectories | Self::Sync | Self::ForwardedReads => ClusterVersion::V0_6,
         }
     }
 }
@@ -35,12 +35,12 @@ pub const RAISE_VERSION_HINT: &str = "upgrade all nodes, and then run `chinwag c
 ///
 /// The version is part of the [`ClusterConfiguration`](crate::ClusterConfiguration). A new cluster has the newest
 /// version that its first nodes support. Afterwards, only an operator raises the version.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ClusterVersion {
-    /// Release 0.3 or earlier, in whose clusters this build [cannot run](UnsupportedVersion). These releases stored
-    /// no version, so the configuration before a cluster's first decision has this version too.
+    /// Release 0.3 or earlier. These releases stored no version, so the configuration before a cluster's first decision has this
+    /// version too.
     V0_3,
-    /// Release 0.4, in whose clusters this build cannot run either.
+    /// Release 0.4.
     V0_4,
     /// Release 0.5.
     #[default]
@@ -50,7 +50,8 @@ pub enum ClusterVersion {
 }
 
 impl ClusterVersion {
-    /// The oldest version that this build supports.
+    /// The oldest version at which this build serves a cluster. An older cluster [migrates](crate::ClusterConfiguration::needs_migration)
+    /// to this version.
     pub const OLDEST: Self = Self::V0_5;
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::V0_6;
@@ -87,21 +88,5 @@ impl fmt::Display for ClusterVersion {
             Self::V0_5 => "0.5",
             Self::V0_6 => "0.6",
         })
-    }
-}
-
-/// The cluster has a version below [`ClusterVersion::OLDEST`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster has version {0} or earlier, but this release needs version {oldest}", oldest = ClusterVersion::OLDEST)]
-pub struct UnsupportedVersion(pub(crate) ClusterVersion);
-
-impl UnsupportedVersion {
-    /// Returns the remedy.
-    pub fn hint(&self) -> Option<String> {
-        let oldest = ClusterVersion::OLDEST;
-        Some(format!(
-            "upgrade all nodes, including this one, through each release up to {oldest}, and run `chinwag cluster upgrade` \
-             after each; then upgrade to this release"
-        ))
     }
 }

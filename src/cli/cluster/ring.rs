@@ -172,7 +172,7 @@ mod tests {
             (0..3).map(|i| (first + i) % 4).collect()
         };
         RingInfo {
-            has_registers: false,
+            kind: chinwag_client::admin::BucketKind::Siblings,
             partitioner: "byte-ordered".to_owned(),
             n: 3,
             integer_keys: true,
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn partitions_with_the_same_owners_share_a_line() {
         let ring = RingInfo {
-            has_registers: false,
+            kind: chinwag_client::admin::BucketKind::Siblings,
             partitioner: "md5".to_owned(),
             n: 2,
             integer_keys: false,

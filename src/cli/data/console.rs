@@ -57,7 +57,7 @@ impl ConsoleCommand {
     pub(crate) async fn run(self) -> Result<Exit, CliError> {
         let client = self.bucket.apply_to(self.connection.first_node_client()?);
         let members = client.members().await.map_err(read_failed)?;
-        let has_registers = client.ring().await.map_err(read_failed)?.has_registers;
+        let has_registers = client.bucket_kind().await.map_err(read_failed)?.has_registers();
         let mut input = PromptInput::open((!self.no_history).then_some("history"))?;
         input.set_completer(|line| {
             let (start, words) = command::completions(line);

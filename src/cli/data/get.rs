@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_client::typed::ValueType;
 use chinwag_client::wire::{CausalMetadata, WireDot};
-use chinwag_client::{ErrorCode, GetResult, MaxStaleness, Sibling};
+use chinwag_client::{GetResult, MaxStaleness, Sibling};
 use chinwag_gateway::documents::KeyDocument;
 
 use super::session::SessionArgs;
@@ -135,15 +135,9 @@ impl GetCommand {
         let client =
             if self.local { self.connection.first_node_client()? } else { self.connection.client()? };
         let (mut requester, session_file) = self.session.open(self.bucket.apply_to(client))?;
-        let get = requester.get(key.clone()).consistency(self.level.consistency).strict(self.level.strict);
-        let result = get
-            .local(self.local)
-            .max_staleness(self.max_staleness.unwrap_or_default())
-            .include_metadata(self.metadata)
-            .staleness(self.metadata)
-            .accept_loss(self.accept_loss)
-            .await;
-        if result.as_ref().is_err_and(|error| error.code() == ErrorCode::WrongKind) {
+        // The node explains why a register has no maximum staleness.
+        let has_bound = matches!(self.max_staleness, Some(MaxStaleness::Bound(_)));
+        if !has_bound && requester.client.bucket_kind().await.map_err(read_failed)?.has_registers() {
             if self.local {
                 return Err(GetCommandError::LocalRegister.into());
             }
@@ -153,6 +147,14 @@ impl GetCommand {
             session_file.save(&requester)?;
             return register::print_read(&key, found.as_ref(), self.raw, &self.output);
         }
+        let get = requester.get(key.clone()).consistency(self.level.consistency).strict(self.level.strict);
+        let result = get
+            .local(self.local)
+            .max_staleness(self.max_staleness.unwrap_or_default())
+            .include_metadata(self.metadata)
+            .staleness(self.metadata)
+            .accept_loss(self.accept_loss)
+            .await;
         requester.client.close().await;
         let value = result.map_err(read_failed)?;
         session_file.save(&requester)?;

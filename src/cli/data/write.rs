@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use chinwag_client::typed::Expiry;
-use chinwag_client::{Context, ErrorCode, OperationId, PutResult, RegisterError};
+use chinwag_client::{Context, OperationId, PutResult};
 use chinwag_gateway::documents::WriteDocument;
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use chinwag_text::input::InputLimit;
@@ -214,19 +214,19 @@ impl WriteArgs {
     ) -> Result<Exit, CliError> {
         let (mut requester, session_file) =
             self.session.open(self.bucket.apply_to(self.connection.client()?))?;
-        if self.operation.is_some() {
+        let kind = requester.client.bucket_kind().await.map_err(write_failed)?;
+        if context.is_some() && !kind.has_siblings() {
+            return Err(WriteCommandError::ContextUnsupported.into());
+        }
+        if kind.has_registers() || self.operation.is_some() {
             return self.write_register(requester, session_file, key, value, expiry).await;
         }
-        let has_context = context.is_some();
-        let put = requester.put_or_delete(key.clone(), value.clone(), context);
+        if kind.has_siblings() && value.is_none() && context.is_none() {
+            return Err(WriteCommandError::ContextMissing { key }.into());
+        }
+        let put = requester.put_or_delete(key.clone(), value, context);
         let put = if let Some(expiry) = expiry { put.expiry(expiry) } else { put };
         let response = put.consistency(self.level.consistency).strict(self.level.strict).await;
-        if response.as_ref().is_err_and(|error| error.code() == ErrorCode::WrongKind) {
-            if has_context {
-                return Err(WriteCommandError::ContextUnsupported.into());
-            }
-            return self.write_register(requester, session_file, key, value, expiry).await;
-        }
         requester.client.close().await;
         let put_result = response.map_err(write_failed)?;
         session_file.save(&requester)?;
@@ -248,15 +248,8 @@ impl WriteArgs {
         }
         let changed = change.await;
         requester.client.close().await;
-        match changed {
-            // Only a delete without a context in a `siblings` bucket is rejected in both forms.
-            Err(RegisterError::NotApplied(error))
-                if error.code() == ErrorCode::WrongKind && self.operation.is_none() =>
-            {
-                return Err(WriteCommandError::ContextMissing { key: key.clone() }.into());
-            }
-            Ok(_) => session_file.save(&requester)?,
-            Err(_) => {}
+        if changed.is_ok() {
+            session_file.save(&requester)?;
         }
         register::print_change(&key, changed, &self.output)
     }

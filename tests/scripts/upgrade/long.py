@@ -141,7 +141,7 @@ class LongUpgrade(Upgrade):
 
     def bench(self, flags: str) -> subprocess.Popen[bytes]:
         return self.network.spawn(
-            CLIENTS, f"{self.new.binary} cluster bench {flags} --duration 1d {self.connect}"
+            CLIENTS, f"{self.native.binary} cluster bench {flags} --duration 1d {self.connect}"
         )
 
     def edit(self) -> None:

@@ -3,8 +3,9 @@
 
     sudo tests/scripts/upgrade/run.py NEW_BINARY [OLD_BINARY] [--long]
 
-Meanwhile, the Python clients, gateways and command lines of both versions send requests. The test fails on a
-wrong response, and on an error outside the injected faults.
+Meanwhile, the Python clients of both versions, and the old gateways and command lines, send requests. The new
+gateway and command line follow once the cluster version is raised. The test fails on a wrong response,
+and on an error outside the injected faults.
 
 The short mode tests mixed versions: nodes crash, the network is partitioned, a node joins, and both versions
 back up the cluster. This mode runs twice, with and without a delete retention.
@@ -24,6 +25,7 @@ redis-benchmark and a dynamically linked NEW_BINARY.
 import argparse
 import ctypes
 import importlib.util
+import itertools
 import json
 import shutil
 import signal
@@ -40,9 +42,10 @@ from networks import Failure, Network, expect, node_arguments, wait_until
 
 from long import LongUpgrade
 from steps import CLIENTS, RETENTIONS, Release, Upgrade
-from workload import contents, verify
+from workload import KINDS, contents, verify
 
 ROOT = Path(__file__).resolve().parents[3]
+NODE_HTTP = "127.0.0.1:8000"
 PREVIOUS_RELEASE = "87d9c948"
 
 
@@ -69,6 +72,9 @@ def previous_release(binary: Path | None) -> Release:
 class ShortUpgrade(Upgrade):
     first_nodes = "abcx"
 
+    def node_line(self, machine: str, release: Release) -> str:
+        return f"{super().node_line(machine, release)} --http {NODE_HTTP}"
+
     def run(self) -> None:
         old, new = self.old, self.new
         self.start_cluster()
@@ -77,6 +83,8 @@ class ShortUpgrade(Upgrade):
             self.start_clients()
         for machine in "ab":
             self.upgrade(machine)
+        with self.step("write through the gateway of each node"):
+            self.write_through_nodes()
         for machine in "ac":
             with (
                 self.fault_step(f"kill the {self.running[machine].name} node {machine}"),
@@ -91,13 +99,15 @@ class ShortUpgrade(Upgrade):
                 self.write_on_both_sides(side)
         with self.step("join a new node"):
             self.start("y", new)
-        for writer, reader in (old, new), (new, new), (new, old):
+        for writer, reader in (old, new), (old, old):
             with self.step(f"restore the {writer.name} version's backup in the {reader.name} one"):
                 self.back_up_and_restore(writer, reader)
         for machine in "cx":
             self.upgrade(machine)
         with self.step("create a bucket while all nodes are new"):
             self.create_bucket(new, "late")
+        with self.step("restore the new version's backup in the old one"):
+            self.back_up_and_restore(new, old)
         with self.step("try to raise the version while a is stopped"):
             self.stop("a")
             self.expect_upgrade_error("b", "are not responding: a")
@@ -106,9 +116,13 @@ class ShortUpgrade(Upgrade):
         self.upgrade("a")
         with self.step("raise the cluster version"):
             self.raise_version()
+        with self.fault_step("upgrade the second gateway"):
+            self.gateways[new.name].terminate()
+            self.gateways[new.name].wait()
+            self.start_second_gateway()
         with self.step("start the old version too late"):
             self.go_back_too_late("b")
-        for writer, reader in (old, old), (old, new):
+        for writer, reader in (old, old), (old, new), (new, new):
             with self.step(f"restore the {writer.name} version's backup in the {reader.name} one"):
                 self.back_up_and_restore(writer, reader)
         if self.retention != "off":
@@ -122,6 +136,14 @@ class ShortUpgrade(Upgrade):
         with self.step(title), self.workload.fault():
             yield
             self.wait_until_stable()
+
+    def write_through_nodes(self) -> None:
+        """The gateway of a new node cannot send a register's requests to an old replica."""
+        for machine, kind, _ in itertools.product(self.running, KINDS, range(8)):
+            key = self.workload.new_key("embedded")
+            url = f"http://{NODE_HTTP}/v1/buckets/{kind}/keys/{key}"
+            self.network.shell(machine, f"curl --noproxy '*' --fail-with-body -sS -X PUT -d value {url}")
+            self.workload.expected[kind, key] = [b"value"]
 
     def write_on_both_sides(self, side: str) -> None:
         def knows(machine: str) -> bool:
@@ -151,7 +173,7 @@ class ShortUpgrade(Upgrade):
         line = f"{reader.binary} node --name {name} --n 1 --http 127.0.0.1:8003"
         node = self.network.serve(CLIENTS, line, name)
         self.network.create_cluster(CLIENTS, reader.binary)
-        self.network.chinwag(CLIENTS, "cluster status --wait", (0, 5))
+        self.network.shell(CLIENTS, f"{reader.binary} cluster status --wait", (0, 5))
         self.network.shell(CLIENTS, f"{reader.binary} cluster restore {name}.backup")
         verify(reader.client("127.0.0.1:8003"), expected)
         node.kill()

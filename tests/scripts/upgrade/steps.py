@@ -43,6 +43,9 @@ class Upgrade:
     def __init__(self, network: Network, old: Release, new: Release, retention: str) -> None:
         self.network, self.old, self.new = network, old, new
         self.retention = retention
+        self.native = old
+        """The release of the gateways and command lines. The new ones cannot connect to an old node."""
+        network.binary = old.binary
         self.connect = f"--connect {','.join(MACHINES[machine] for machine in self.first_nodes)}"
         self.running: dict[str, Release] = {}
         self.gateways: dict[str, subprocess.Popen[bytes]] = {}
@@ -116,13 +119,16 @@ class Upgrade:
         self.command(release, f"bucket create {name} --kind {kind} {retention}")
 
     def start_gateways(self) -> None:
-        # With different routings, the requests for one key reach coordinators of both versions.
-        for release, flags in (
-            (self.old, ""),
-            (self.new, f"--routing random_replica --resp 127.0.0.1:{RESP_PORT}"),
-        ):
-            line = f"{release.binary} gateway --http {release.gateway} {self.connect} {flags}"
-            self.gateways[release.name] = self.network.serve(CLIENTS, line, f"{release.name}-gateway")
+        self.start_gateway(self.old, "")
+        self.start_second_gateway()
+
+    def start_second_gateway(self) -> None:
+        # With another routing, the requests for one key reach coordinators of both versions.
+        self.start_gateway(self.new, f"--routing random_replica --resp 127.0.0.1:{RESP_PORT}")
+
+    def start_gateway(self, release: Release, flags: str) -> None:
+        line = f"{self.native.binary} gateway --http {release.gateway} {self.connect} {flags}"
+        self.gateways[release.name] = self.network.serve(CLIENTS, line, f"{release.name}-gateway")
 
     def start_clients(self) -> None:
         old, new, workload = self.old, self.new, self.workload
@@ -138,15 +144,16 @@ class Upgrade:
     def put_without_retry(self, release: Release) -> None:
         key = self.workload.new_key("command")
         kind = KINDS[hash(key) % len(KINDS)]
-        line = f"{release.binary} put {key} value --bucket {kind} {self.connect}"
+        binary = (self.old if release is self.old else self.native).binary
+        line = f"{binary} put {key} value --bucket {kind} {self.connect}"
         subprocess.run(line.split(), cwd=self.network.directory, check=True, capture_output=True)
         self.workload.expected[kind, key] = [b"value"]
 
     def upgrade(self, machine: str) -> None:
         with self.step(f"upgrade {machine}"):
-            for contact in self.running:
+            for contact in [it for it, release in self.running.items() if release is self.new]:
                 self.expect_upgrade_error(contact, "an older release")
-            self.create_bucket(self.new, self.workload.new_key("bucket"))
+            self.create_bucket(self.native, self.workload.new_key("bucket"))
             self.restart(machine, self.new)
 
     def expect_upgrade_error(self, machine: str, reason: str) -> None:
@@ -159,6 +166,7 @@ class Upgrade:
         expect((status["version"], status["available_version"]) == (current, available), str(status))
 
     def raise_version(self) -> None:
+        self.native, self.network.binary = self.new, self.new.binary
         self.expect_versions("a", "0.5", "0.6")
         for machine in self.running:
             self.network.chinwag(machine, "cluster upgrade")

@@ -17,6 +17,7 @@ from typing import Any
 
 from yarl import URL
 
+from ._deadlines import TIME_TARGET
 from ._errors import Error, Mismatch, UnknownOutcome
 from ._http import ConnectTimeout, Request, Response, TransportError
 from ._pools import CONNECT_SECONDS
@@ -249,6 +250,8 @@ class Device:
         try:
             while True:
                 action = attempts.send(outcome)
+                while isinstance(action, Request) and action.target == TIME_TARGET:
+                    action = attempts.send((yield from self._ask_for_time(action)))
                 # The simulator takes the results of a request from its last attempt. The items that a batch
                 # repeats after a partial success are therefore recorded as another request.
                 if _has_results(outcome):
@@ -289,12 +292,24 @@ class Device:
         shortest, longest = self._latency
         return self._random.uniform(shortest, longest + self._delay_max) + between_nodes
 
+    def _connect(self, url: str) -> Operation[ConnectTimeout | None]:
+        if url not in self._nodes:
+            raise ValueError(f"the client of the device {self.name!r} also has the URL {url}")
+        if not self._is_offline():
+            return None
+        yield CONNECT_SECONDS
+        return ConnectTimeout("the device is offline")
+
+    def _ask_for_time(self, request: Request) -> Operation[object]:
+        """This request is a part of connecting, so the faults of the application's messages do not apply."""
+        if error := (yield from self._connect(request.gateway_url)):
+            return error
+        node_url = self._devices.node_urls[self._nodes[request.gateway_url]]
+        return (yield replace(request, gateway_url=node_url, headers={ATTEMPT_HEADER: "0 0"}))
+
     def _attempt(self, request: Request) -> Operation[object]:
-        if request.gateway_url not in self._nodes:
-            raise ValueError(f"the client of the device {self.name!r} also has the URL {request.gateway_url}")
-        if self._is_offline():
-            yield CONNECT_SECONDS
-            return ConnectTimeout("the device is offline")
+        if error := (yield from self._connect(request.gateway_url)):
+            return error
         node = self._nodes[self._random.choice(self.urls) if self._is_balanced else request.gateway_url]
         deadline = time.monotonic() + request.timeout
         yield self._delay(self._home, node)

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 
 from yarl import URL
 
+from ._deadlines import TIME_TARGET, OrderingClock
 from ._encoding import Data
 from ._errors import Error, Mismatch, Refused, Unavailable, UnknownOutcome, error_from_problem
 from ._http import (
@@ -98,6 +99,7 @@ class BaseClient:
         urls = [str(URL(url)) for url in urls]
         # A device lists its URLs in the order of its preference.
         self._gateways = _Gateways(urls, is_ordered=prefer_first or urls[0] in device_links)
+        self._clock = OrderingClock()
         self._token = token
         self._timeout = timeout
         self._bucket = "default"
@@ -239,12 +241,18 @@ def _send_attempts(
     pending = list(range(count))
     while pending:
         position, url = gateways.current()
-        retry_age = {"Chinwag-Retry-Age": str(round(1000 * (time.monotonic() - started_at)))}
-        attempt_headers = headers | (retry_age if unknown_outcomes.keys() & pending else {})
-        response = yield Request(
-            call.method, url, target, attempt_headers, body_of(pending), timeout, is_read, call.is_long_poll
-        )
-        error = _record_response(client, url, response, possible_urls)
+        error = None
+        if not is_read and client._clock.needs_response():
+            error = yield from _ask_for_time(client, url, possible_urls)
+        if not error:
+            attempt_headers = headers | ({} if is_read else client._clock.deadline_header(timeout))
+            if unknown_outcomes.keys() & pending:
+                attempt_headers["Chinwag-Retry-Age"] = str(round(1000 * (time.monotonic() - started_at)))
+            body = body_of(pending)
+            request = Request(
+                call.method, url, target, attempt_headers, body, timeout, is_read, call.is_long_poll
+            )
+            response, error = yield from _exchange(client, request, possible_urls)
         if error and error.code == "not-idempotent" and call.idempotency_key and "Idempotency-Key" in headers:
             # Every node rejects the header, so no earlier attempt has been applied.
             unknown_outcomes.clear()
@@ -277,6 +285,28 @@ def _send_attempts(
                 break
             yield delay
     return [results[index] for index in range(count)]
+
+
+def _ask_for_time(client: BaseClient, url: str, possible_urls: set[str]) -> Operation[Error | None]:
+    """Learns the time before a write. Returns an error if that write must not be sent."""
+    request = Request("GET", url, TIME_TARGET, {}, None, client._timeout + _GRACE_SECONDS, True, False)
+    _, error = yield from _exchange(client, request, possible_urls)
+    if isinstance(error, UnknownOutcome):
+        return Unavailable(*error.args)
+    # A proxy may refuse this path. The response to the write then tells the time.
+    return error if isinstance(error, Unavailable) else None
+
+
+def _exchange(
+    client: BaseClient, request: Request, possible_urls: set[str]
+) -> Operation[tuple[Any, Error | None]]:
+    """Sends `request`. Returns the response, and the error of the whole attempt, if any."""
+    sent_at = time.monotonic()
+    response = yield request
+    # A server error may come from a proxy whose gateway is down.
+    if isinstance(response, Response) and (response.status < 500 or "Chinwag-Time" in response.headers):
+        client._clock.record(response.headers.get("Chinwag-Time"), sent_at)
+    return response, _record_response(client, request.gateway_url, response, possible_urls)
 
 
 def _target(client: BaseClient, call: ApiCall) -> str:

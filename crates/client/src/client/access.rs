@@ -7,7 +7,7 @@ use chinwag_protocol::auth::{
     AccessPolicy, AccessRequest, AccessResponse, AccessToken, CredentialKind, CredentialSettings,
     Fingerprint, Grant, PolicyChange, PolicyChangeReport, PolledPolicy, Principal,
 };
-use chinwag_protocol::wire::{Request, Response};
+use chinwag_protocol::wire::{ClusterRequest, Request, Response};
 
 use super::{
     AdminClient, Client, RequestError, SetupError, Transport, bind_connections, unexpected_response,
@@ -67,7 +67,7 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Unavailable`] if the contact node cannot confirm that its policy is current, or another
     /// [`RequestError`] if no node serves the request.
     pub async fn access_policy(self) -> Result<AccessPolicy, RequestError> {
-        match self.client.send(Request::Access(AccessRequest::Read), POLICY_TIMEOUT).await? {
+        match self.client.send(ClusterRequest::Access(AccessRequest::Read), POLICY_TIMEOUT).await? {
             Response::Access(AccessResponse::Policy(policy)) => Ok(Arc::unwrap_or_clone(policy)),
             other => Err(unexpected_response(other)),
         }
@@ -82,7 +82,11 @@ impl AdminClient<'_> {
         self,
         known: Option<Fingerprint>,
     ) -> Result<Option<PolledPolicy>, RequestError> {
-        match self.client.send(Request::Access(AccessRequest::Poll(known)), self.client.timeout).await? {
+        match self
+            .client
+            .send(ClusterRequest::Access(AccessRequest::Poll(known)), self.client.timeout)
+            .await?
+        {
             Response::Access(AccessResponse::Polled(polled)) => Ok(Some(polled)),
             Response::Access(AccessResponse::Unmodified) => Ok(None),
             other => Err(unexpected_response(other)),
@@ -148,7 +152,7 @@ impl AdminClient<'_> {
     }
 
     async fn change_policy(self, change: PolicyChange) -> Result<PolicyChangeReport, RequestError> {
-        match self.client.send(Request::Access(AccessRequest::Change(change)), POLICY_TIMEOUT).await? {
+        match self.client.send(ClusterRequest::Access(AccessRequest::Change(change)), POLICY_TIMEOUT).await? {
             Response::Access(AccessResponse::Changed(report)) => Ok(report),
             other => Err(unexpected_response(other)),
         }

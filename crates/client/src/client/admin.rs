@@ -9,7 +9,10 @@ use chinwag_protocol::admin::{
 };
 use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::sizes::ClusterSizes;
-use chinwag_protocol::wire::{AntiEntropyStatus, DumpPage, RepairReport, RepairScope, Request, Response};
+use chinwag_protocol::wire::{
+    AntiEntropyStatus, BucketRequest, ClusterRequest, DumpPage, NodeRequest, RepairReport, RepairScope,
+    Response, RoutingRequest,
+};
 
 use super::{Client, RequestError, unexpected_response};
 #[cfg(doc)]
@@ -53,7 +56,7 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Unavailable`] if a seed of the contact node has not responded within about 5 s; the message names the
     /// seed, and nothing was changed. Another [`RequestError`] if the contact node does not respond. A retry is safe.
     pub async fn init_cluster(self) -> Result<bool, RequestError> {
-        match self.client.send(Request::Init, RECONFIGURATION_TIMEOUT).await? {
+        match self.client.send(ClusterRequest::Init, RECONFIGURATION_TIMEOUT).await? {
             Response::Initialized { created } => Ok(created),
             other => Err(unexpected_response(other)),
         }
@@ -66,7 +69,7 @@ impl AdminClient<'_> {
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn status(self) -> Result<ClusterStatus, RequestError> {
-        self.request_status(Request::QuickStatus, self.client.timeout).await
+        self.request_status(ClusterRequest::Status { probes_links: false }, self.client.timeout).await
     }
 
     /// Like [`status`](Self::status), but every member probes all its links first. Use this request before you stop
@@ -75,7 +78,7 @@ impl AdminClient<'_> {
     /// # Errors
     /// The errors of [`status`](Self::status).
     pub async fn probed_status(self) -> Result<ClusterStatus, RequestError> {
-        self.request_status(Request::Status, self.client.timeout).await
+        self.request_status(ClusterRequest::Status { probes_links: true }, self.client.timeout).await
     }
 
     /// Returns the keys of `bucket`, or of all buckets, that have lately cost the cluster the most. The credential must be allowed
@@ -85,7 +88,7 @@ impl AdminClient<'_> {
     /// [`RequestError`] if the bucket does not exist, or if no node responds within the client's timeout (5 s by default).
     /// Nothing was changed.
     pub async fn hot_keys(self, bucket: Option<String>) -> Result<HotKeyReport, RequestError> {
-        match self.client.send(Request::HotKeys { bucket }, self.client.timeout).await? {
+        match self.client.send(BucketRequest::HotKeys { bucket }, self.client.timeout).await? {
             Response::HotKeys(report) => Ok(report),
             other => Err(unexpected_response(other)),
         }
@@ -96,7 +99,7 @@ impl AdminClient<'_> {
     /// # Errors
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was changed.
     pub async fn sizes(self) -> Result<ClusterSizes, RequestError> {
-        match self.client.send(Request::Sizes, self.client.timeout).await? {
+        match self.client.send(BucketRequest::Sizes, self.client.timeout).await? {
             Response::Sizes(sizes) => Ok(sizes),
             other => Err(unexpected_response(other)),
         }
@@ -109,7 +112,7 @@ impl AdminClient<'_> {
     /// # Errors
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was changed.
     pub async fn links(self) -> Result<ClusterLinks, RequestError> {
-        match self.client.send(Request::Links, self.client.timeout).await? {
+        match self.client.send(ClusterRequest::Links, self.client.timeout).await? {
             Response::Links(links) => Ok(links),
             other => Err(unexpected_response(other)),
         }
@@ -122,7 +125,7 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Unavailable`] with the reason if the node is not ready, or another [`RequestError`] if
     /// no node responds within the client's timeout (5 s by default).
     pub async fn ready(self) -> Result<(), RequestError> {
-        self.client.send(Request::Ready, self.client.timeout).await.map(drop)
+        self.client.send(RoutingRequest::Ready, self.client.timeout).await.map(drop)
     }
 
     /// Joins, decommissions or removes members in one reconfiguration, and returns the rebalance plan. The
@@ -134,7 +137,7 @@ impl AdminClient<'_> {
     /// - [`ErrorCode::Unavailable`]: no majority of the voters is reachable.
     /// - [`ErrorCode::Unknown`]: the voters did not decide in time, and may still do so. A retry is safe.
     pub async fn change_ring(self, change: RingChange) -> Result<RebalancePlan, RequestError> {
-        self.request_plan(Request::ChangeRing(change)).await
+        self.request_plan(ClusterRequest::ChangeRing(change)).await
     }
 
     /// Raises or lowers the replication factor of a bucket while requests continue, and returns the rebalance plan.
@@ -152,10 +155,10 @@ impl AdminClient<'_> {
     /// # }
     /// ```
     pub async fn change_replication(self, change: ReplicationChange) -> Result<RebalancePlan, RequestError> {
-        self.request_plan(Request::ChangeReplication(change)).await
+        self.request_plan(ClusterRequest::ChangeReplication(change)).await
     }
 
-    async fn request_plan(self, request: Request) -> Result<RebalancePlan, RequestError> {
+    async fn request_plan(self, request: ClusterRequest) -> Result<RebalancePlan, RequestError> {
         match self.client.send(request, RECONFIGURATION_TIMEOUT).await? {
             Response::Plan(plan) => Ok(plan),
             other => Err(unexpected_response(other)),
@@ -171,7 +174,7 @@ impl AdminClient<'_> {
     /// - [`ErrorCode::Unavailable`]: the node knows no cluster, or no majority of the voters is reachable.
     /// - [`ErrorCode::Unknown`]: the voters did not decide in time, and may still do so. A retry is safe.
     pub async fn upgrade(self) -> Result<ClusterStatus, RequestError> {
-        self.request_status(Request::Upgrade, RECONFIGURATION_TIMEOUT).await
+        self.request_status(ClusterRequest::Upgrade, RECONFIGURATION_TIMEOUT).await
     }
 
     /// Makes the contact node the only voter, to recover from the loss of a majority of the voters.
@@ -182,7 +185,7 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Invalid`] if a majority of the voters is reachable or the node is not a member, or
     /// another [`RequestError`] if the node fails or does not respond in time.
     pub async fn recover(self, dry_run: bool) -> Result<ClusterStatus, RequestError> {
-        self.request_status(Request::Recover { dry_run }, RECONFIGURATION_TIMEOUT).await
+        self.request_status(ClusterRequest::Recover { dry_run }, RECONFIGURATION_TIMEOUT).await
     }
 
     /// Recovers the registers that have lost too many replicas, from the newest surviving state, and returns
@@ -196,7 +199,7 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Unknown`] if a replica does not respond, or another [`RequestError`] if the contact
     /// node does not. Some registers may have been recovered; a retry is safe.
     pub async fn salvage_registers(self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
-        match self.client.send(Request::Salvage { dry_run }, RECONFIGURATION_TIMEOUT).await? {
+        match self.client.send(ClusterRequest::Salvage { dry_run }, RECONFIGURATION_TIMEOUT).await? {
             Response::Salvage(partitions) => Ok(partitions),
             other => Err(unexpected_response(other)),
         }
@@ -210,7 +213,11 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Unknown`] if a replica does not respond, or another [`RequestError`] if the contact node does not. The
     /// loss of some partitions may have been accepted; a retry is safe.
     pub async fn accept_lost_partitions(self, dry_run: bool) -> Result<Vec<u16>, RequestError> {
-        match self.client.send(Request::AcceptLostPartitions { dry_run }, RECONFIGURATION_TIMEOUT).await? {
+        match self
+            .client
+            .send(ClusterRequest::AcceptLostPartitions { dry_run }, RECONFIGURATION_TIMEOUT)
+            .await?
+        {
             Response::Salvage(partitions) => Ok(partitions),
             other => Err(unexpected_response(other)),
         }
@@ -221,7 +228,7 @@ impl AdminClient<'_> {
     /// # Errors
     /// [`RequestError`] if no node serves the request within the client's timeout (5 s by default).
     pub async fn resp_addresses(self) -> Result<Vec<String>, RequestError> {
-        match self.client.send(Request::RespAddresses, self.client.timeout).await? {
+        match self.client.send(RoutingRequest::RespAddresses, self.client.timeout).await? {
             Response::RespAddresses(addresses) => Ok(addresses),
             other => Err(unexpected_response(other)),
         }
@@ -233,7 +240,7 @@ impl AdminClient<'_> {
     /// # Errors
     /// [`RequestError`] if no node serves the request within the client's timeout (5 s by default).
     pub async fn report_refusals(self, refusals: BTreeMap<String, u64>) -> Result<(), RequestError> {
-        self.client.send(Request::ReportRefusals(refusals), self.client.timeout).await.map(drop)
+        self.client.send(NodeRequest::ReportRefusals(refusals), self.client.timeout).await.map(drop)
     }
 
     /// Returns the settings of all buckets, sorted by name.
@@ -242,7 +249,7 @@ impl AdminClient<'_> {
     /// [`RequestError`] if no node serves the request within the client's timeout (5 s by default). Nothing
     /// was changed.
     pub async fn buckets(self) -> Result<Vec<BucketSettings>, RequestError> {
-        self.request_buckets(Request::Buckets, self.client.timeout).await
+        self.request_buckets(BucketRequest::Buckets, self.client.timeout).await
     }
 
     /// Creates a bucket, and returns the settings of all buckets. Settings that are `None` get their
@@ -253,7 +260,7 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Invalid`] if a setting is invalid or the bucket exists with other settings. The other
     /// errors are those of [`change_ring`](Self::change_ring).
     pub async fn create_bucket(self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
-        self.request_buckets(Request::CreateBucket(bucket), RECONFIGURATION_TIMEOUT).await
+        self.request_buckets(BucketRequest::CreateBucket(bucket), RECONFIGURATION_TIMEOUT).await
     }
 
     /// Changes the limits of a bucket, and returns the settings of all buckets. Settings that are `None` stay
@@ -263,7 +270,7 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Invalid`] if a setting is invalid or the bucket does not exist. The other errors are
     /// those of [`change_ring`](Self::change_ring).
     pub async fn set_bucket(self, bucket: BucketSettings) -> Result<Vec<BucketSettings>, RequestError> {
-        self.request_buckets(Request::SetBucket(bucket), RECONFIGURATION_TIMEOUT).await
+        self.request_buckets(BucketRequest::SetBucket(bucket), RECONFIGURATION_TIMEOUT).await
     }
 
     /// Deletes a bucket with all its keys, and returns the settings of the remaining buckets. Each node removes
@@ -276,7 +283,7 @@ impl AdminClient<'_> {
     /// [`ErrorCode::Unknown`] if such a quorum stops responding during the deletion. The other errors are
     /// those of [`change_ring`](Self::change_ring).
     pub async fn delete_bucket(self, name: impl Into<String>) -> Result<Vec<BucketSettings>, RequestError> {
-        self.request_buckets(Request::DeleteBucket(name.into()), RECONFIGURATION_TIMEOUT).await
+        self.request_buckets(BucketRequest::DeleteBucket(name.into()), RECONFIGURATION_TIMEOUT).await
     }
 
     /// Returns one page of the keys that the contact node stores locally. Pass `None` for the first page, and
@@ -287,7 +294,7 @@ impl AdminClient<'_> {
     /// cannot read its store or does not respond within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn dump(self, after: Option<Bytes>) -> Result<DumpPage, RequestError> {
-        match self.client.send(Request::Dump { after }, self.client.timeout).await? {
+        match self.client.send(NodeRequest::Dump { after }, self.client.timeout).await? {
             Response::Dump(page) => Ok(page),
             other => Err(unexpected_response(other)),
         }
@@ -311,7 +318,7 @@ impl AdminClient<'_> {
     /// The errors of [`repair`](Self::repair), and [`ErrorCode::Invalid`] if `scope` names an unknown peer
     /// or partition.
     pub async fn repair_within(self, scope: RepairScope) -> Result<RepairReport, RequestError> {
-        match self.client.send(Request::Repair(scope), self.client.timeout).await? {
+        match self.client.send(NodeRequest::Repair(scope), self.client.timeout).await? {
             Response::Repair(report) => Ok(report),
             other => Err(unexpected_response(other)),
         }
@@ -324,7 +331,7 @@ impl AdminClient<'_> {
     /// [`RequestError`] if no node responds within the client's timeout (5 s by default). Nothing was
     /// changed.
     pub async fn anti_entropy(self, partition: Option<u16>) -> Result<Vec<AntiEntropyStatus>, RequestError> {
-        match self.client.send(Request::AntiEntropy { partition }, self.client.timeout).await? {
+        match self.client.send(NodeRequest::AntiEntropy { partition }, self.client.timeout).await? {
             Response::AntiEntropy(pairs) => Ok(pairs),
             other => Err(unexpected_response(other)),
         }
@@ -332,7 +339,7 @@ impl AdminClient<'_> {
 
     async fn request_status(
         self,
-        request: Request,
+        request: ClusterRequest,
         timeout: Duration,
     ) -> Result<ClusterStatus, RequestError> {
         match self.client.send(request, timeout).await? {
@@ -343,7 +350,7 @@ impl AdminClient<'_> {
 
     async fn request_buckets(
         self,
-        request: Request,
+        request: BucketRequest,
         timeout: Duration,
     ) -> Result<Vec<BucketSettings>, RequestError> {
         match self.client.send(request, timeout).await? {

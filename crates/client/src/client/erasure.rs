@@ -3,7 +3,7 @@
 use std::fmt;
 
 use chinwag_protocol::erasure::{ErasureRequest, ErasureResponse, ErasureStart, ErasureStep};
-use chinwag_protocol::wire::{ErrorResponse, Request, Response};
+use chinwag_protocol::wire::{ErrorResponse, KeysRequest, Response};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
@@ -73,7 +73,7 @@ impl AdminClient<'_> {
     /// # }
     /// ```
     pub async fn erase(self, on_progress: impl FnMut(ErasureProgress)) -> Result<Vec<String>, ErasureError> {
-        let begin = || self.client.send(Request::BeginErasure, self.client.timeout);
+        let begin = || self.client.send(KeysRequest::BeginErasure, self.client.timeout);
         let start = match repeat_while_transient(self.client.timeout, begin).await? {
             Response::ErasureBegun(start) => start,
             other => return Err(unexpected_response(other).into()),
@@ -134,7 +134,7 @@ impl AdminClient<'_> {
     }
 
     async fn send_erasure_request(self, request: &ErasureRequest) -> Result<ErasureResponse, RequestError> {
-        let send = || self.client.send(Request::Erase(request.clone().into()), self.client.timeout);
+        let send = || self.client.send(KeysRequest::Erase(request.clone().into()), self.client.timeout);
         match repeat_while_transient(self.client.timeout, send).await? {
             Response::Erased(response) => Ok(response),
             other => Err(unexpected_response(other)),

@@ -4,16 +4,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chinwag_protocol::codec;
 use chinwag_protocol::frame::CallError;
-use chinwag_protocol::protocol_level;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
-use chinwag_protocol::wire::{ErrorResponse, Mutation, PutRequest, Request, RequestHandler, Response};
+use chinwag_protocol::wire::{
+    ClusterRequest, ErrorResponse, KeysRequest, Request, RequestHandler, RequestLane, Response,
+};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Client, RequestError, Transport};
-use crate::connections::{ConnectionManager, NodeConnection};
+use crate::connections::{ConnectionManager, NodeConnection, into_result};
 use crate::window::{is_write_with_short_reply, report_read};
 
 /// How long the client waits for a response after the coordinator's own timeout has expired.
@@ -23,8 +23,12 @@ pub(super) const RESEND_PAUSE: Duration = Duration::from_millis(250);
 
 impl Client {
     /// Sends a request to the contact node and returns the response.
-    pub(super) async fn send(&self, request: Request, timeout: Duration) -> Result<Response, RequestError> {
-        self.send_with_failover(Vec::new(), request, timeout).await
+    pub(super) async fn send(
+        &self,
+        request: impl Into<Request>,
+        timeout: Duration,
+    ) -> Result<Response, RequestError> {
+        self.send_with_failover(Vec::new(), request.into(), timeout).await
     }
 
     /// Sends a request to each of `replicas` in order and then to the contact node, until one of them serves
@@ -38,20 +42,12 @@ impl Client {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, RequestError>> {
-        match &request {
-            Request::Put(PutRequest { mutation: Mutation::Apply(operations), .. })
-                if !operations.iter().all(is_write_with_short_reply) =>
-            {
-                report_read();
-            }
-            Request::Put(put) => self.report_write(put, timeout),
-            _ => report_read(),
-        }
+        self.report_to_window(&request, timeout);
         // An in-process request gets a much smaller future, which matters to a gateway with many waiting watches.
         match &self.transport {
             Transport::Quic(connections) => Box::pin(async move {
                 self.authorize(&request)?;
-                self.send_over_quic(connections, replicas, &request, timeout).await
+                self.send_over_quic(connections, replicas, request, timeout).await
             }),
             Transport::InProcess(node) => Box::pin(async move {
                 self.authorize(&request)?;
@@ -60,19 +56,26 @@ impl Client {
         }
     }
 
+    /// Tells the window of the current operation, if any, whether the response to `request` will be short.
+    pub(super) fn report_to_window(&self, request: &Request, timeout: Duration) {
+        match request.as_write() {
+            Some(write) if write.operations.iter().all(is_write_with_short_reply) => {
+                self.report_write(write, timeout)
+            }
+            Some(_) | None => report_read(),
+        }
+    }
+
     async fn send_over_quic(
         &self,
         connections: &Arc<ConnectionManager>,
         replicas: Vec<Arc<NodeConnection>>,
-        request: &Request,
+        mut request: Request,
         timeout: Duration,
     ) -> Result<Response, RequestError> {
-        let is_write = matches!(request, Request::Put(_));
-        let is_read = matches!(
-            request,
-            Request::Get { .. } | Request::List(_) | Request::ListConflicts(_) | Request::Compare(_)
-        );
-        let stays_in_zone = connections.must_stay_in_zone(request);
+        let is_write = request.as_write().is_some();
+        let is_read = request.is_read();
+        let stays_in_zone = connections.must_stay_in_zone(&request);
         let mut replicas = replicas.into_iter();
         let mut earlier_error = None;
         // The zone's other members are possible contacts, even if the client was given only one address.
@@ -94,24 +97,23 @@ impl Client {
                     contact.map_err(|error| earlier_error.take().unwrap_or(error))?
                 }
             };
-            let &NodeConnection { address, ref connection, ref caller, ref transfers, .. } = &*node;
-            check_supported(request, address, connection)?;
-            let result = if request.is_transfer() {
-                Ok(transfers.request(request).await)
-            } else if matches!(request, Request::Get { .. } | Request::Put(_)) {
-                connections.probe_if_late(&node, deadline, caller.request_by(request, deadline)).await
-            } else {
-                timeout_at(deadline, caller.request_by(request, deadline)).await
+            let &NodeConnection { address, ref connection, ref caller, .. } = &*node;
+            let result = match request.lane() {
+                RequestLane::Transfer => Ok(node.transfer(&request).await),
+                RequestLane::Key(..) => {
+                    connections.probe_if_late(&node, deadline, node.call_by(&mut request, deadline)).await
+                }
+                _ => timeout_at(deadline, node.call_by(&mut request, deadline)).await,
             };
             let error = match result {
-                Ok(Ok(response)) => match decode_response(&response) {
+                Ok(Ok(response)) => match response {
                     Err(error) if is_replica && error.code().is_unavailable() => {
                         connections.mark_rings_stale();
                         earlier_error = Some(error);
                         continue;
                     }
                     response => {
-                        if lacks_coverage(request, &response)
+                        if lacks_coverage(&request, &response)
                             && (stays_in_zone || connections.address_count() > 1)
                         {
                             connections.rotate_contact(caller);
@@ -186,23 +188,6 @@ pub(super) async fn repeat_while_transient<T, F: Future<Output = Result<T, Reque
     }
 }
 
-/// Fails if the node at `address` could not decode `request`, and would close the connection.
-pub(super) fn check_supported(
-    request: &Request,
-    address: SocketAddr,
-    connection: &quinn::Connection,
-) -> Result<(), ErrorResponse> {
-    match request.capability().map(|capability| capability.since()) {
-        Some(needed) if protocol_level(connection) < Some(needed.protocol_level()) => {
-            Err(ErrorResponse::invalid(format!(
-                "the request needs release {needed}, but the node at {address} runs an older one"
-            ))
-            .with_hint("upgrade that node, or connect to another one"))
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
 /// Returns the error for a request that was not sent, because it would have expired in the send queue.
 pub(super) fn send_queue_error(address: SocketAddr) -> RequestError {
     ErrorResponse::overloaded(format!(
@@ -227,26 +212,12 @@ fn lacks_coverage(request: &Request, response: &Result<Response, RequestError>) 
     match response {
         Ok(Response::List(listed)) => listed.incomplete.is_some(),
         Err(error) if error.code().is_unavailable() => {
-            matches!(
-                request,
-                Request::List(_)
-                    | Request::ListConflicts(_)
-                    | Request::Poll(_)
-                    | Request::Compare(_)
-                    | Request::Access(_)
-            )
+            matches!(request.lane(), RequestLane::Scan(_))
+                || matches!(
+                    request,
+                    Request::Keys(KeysRequest::Poll(_)) | Request::Cluster(ClusterRequest::Access(_))
+                )
         }
         Ok(_) | Err(_) => false,
-    }
-}
-
-pub(super) fn decode_response(response: &[u8]) -> Result<Response, RequestError> {
-    into_result(codec::decode(response).map_err(|error| RequestError::Protocol(error.to_string()))?)
-}
-
-fn into_result(response: Response) -> Result<Response, RequestError> {
-    match response {
-        Response::Error(error) => Err(error.into()),
-        response => Ok(response),
     }
 }

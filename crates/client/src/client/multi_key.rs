@@ -9,7 +9,7 @@ use chinwag_protocol::listing::{Coverage, ListRequest, ListResponse, MinimumToke
 use chinwag_protocol::session::{Guarantees, WireSessionToken};
 use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::typed::{Ttl, TypedValue};
-use chinwag_protocol::wire::{Request, Response};
+use chinwag_protocol::wire::{KeysRequest, Response};
 use futures_util::{Stream, StreamExt, stream};
 
 use super::request::ResponseFuture;
@@ -201,9 +201,9 @@ impl List<'_> {
         let timeout = self.client.timeout;
         // To find conflicts, the coordinator queries the replicas twice.
         let (request, timeout) = if self.only_conflicts {
-            (Request::ListConflicts(self.request), 2 * timeout)
+            (KeysRequest::ListConflicts(self.request), 2 * timeout)
         } else {
-            (Request::List(self.request), timeout)
+            (KeysRequest::List(self.request), timeout)
         };
         match self.client.send(request, timeout).await? {
             Response::List(listed) => Ok(listed),

@@ -10,23 +10,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_protocol::frame::CallError;
 use chinwag_protocol::register::{
-    Expectation, OperationId, RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse,
-    RegisterUpdate, RegisterValue, RegisterVersion,
+    Expectation, OperationId, RegisterOutcome, RegisterResponse, RegisterValue, RegisterVersion,
 };
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
-use chinwag_protocol::typed::{Expiry, Ttl};
-use chinwag_protocol::wire::{ErrorResponse, Request, Response};
+use chinwag_protocol::typed::{Expiry, Ttl, TypedOp};
+use chinwag_protocol::wire::{
+    ErrorResponse, KeyRequest, ReadRequest, ReadSelection, Request, Response, RoutingRequest, WriteBasis,
+    WriteIdentity, WriteRequest,
+};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::failover::{RESPONSE_GRACE, check_supported, decode_response, send_in_process, send_queue_error};
+use super::failover::{RESPONSE_GRACE, send_in_process, send_queue_error};
+use super::request::update_session_token;
 use super::{Client, RequestError, Transport, to_timeout_ms, unexpected_response};
-#[cfg(doc)]
 use crate::ErrorCode;
 use crate::connections::NodeConnection;
 use crate::ids::IssuedId;
-use crate::window::{report_read, report_values};
+use crate::window::report_values;
 
 /// The timeout of one attempt if there is another node to try. Half of the operation's elapsed time is added
 /// to it.
@@ -134,8 +136,6 @@ struct RegisterAttempts<'a> {
     client: &'a Client,
     key: Bytes,
     session: Option<&'a mut WireSessionToken>,
-    /// The expiry of the value that a change writes.
-    expiry: Expiry,
     started_at: Instant,
     /// The cluster time of the last response, in milliseconds since the Unix epoch.
     responded_at_ms: u64,
@@ -246,7 +246,10 @@ impl Client {
         key: impl Into<Bytes>,
         id: OperationId,
     ) -> Result<Option<RegisterVersion>, RequestError> {
-        match RegisterAttempts::new(self, key.into(), None).execute(RegisterOperation::Resolve(id)).await? {
+        let key = key.into();
+        let timeout_ms = to_timeout_ms(self.timeout);
+        let request = KeyRequest::Resolve { bucket: self.bucket.clone(), key: key.clone(), id, timeout_ms };
+        match RegisterAttempts::new(self, key, None).execute(request).await? {
             RegisterOutcome::Applied(version) => Ok(Some(version)),
             RegisterOutcome::Cancelled => Ok(None),
             RegisterOutcome::Forgotten(_) => Err(ErrorResponse::unknown(FORGOTTEN_MESSAGE).into()),
@@ -256,13 +259,32 @@ impl Client {
         }
     }
 
+    /// Sends a request that an [in-process](Self::in_process) client has made for a register, with this client's routing and retries.
+    #[doc(hidden)]
+    pub async fn relay(&self, request: KeyRequest) -> Response {
+        let (bucket, key) = request.target();
+        let (bucket, key, request) = (bucket.map(str::to_owned), key.clone(), Request::from(request));
+        let timeout =
+            request.timeout_ms().map_or(self.timeout, |millis| Duration::from_millis(millis.into()));
+        let client = Self { bucket, timeout, ..self.clone() };
+        let mut attempts = RegisterAttempts::new(&client, key, None);
+        let result = attempts.send_with_retries(request).await;
+        result.unwrap_or_else(|error| {
+            let code = if attempts.may_be_applied { ErrorCode::Unknown } else { error.code() };
+            Response::Error(ErrorResponse::new(code, error.message()).with_optional_hint(error.hint()))
+        })
+    }
+
     pub(super) async fn read_in_session(
         &self,
         key: Bytes,
         session: Option<&mut WireSessionToken>,
     ) -> Result<Option<VersionedValue>, RequestError> {
         let mut attempts = RegisterAttempts::new(self, key, session);
-        Ok(attempts.read().await?.map(|found| attempts.with_ttl(found)))
+        match attempts.read(ReadSelection::Register).await? {
+            RegisterOutcome::Found(found) => Ok(found.map(|found| attempts.with_ttl(found))),
+            _ => Err(unexpected_outcome()),
+        }
     }
 }
 
@@ -320,88 +342,54 @@ impl<'a> IntoFuture for RegisterChange<'a> {
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { client, key, change, expect, identity, session } = self;
-        Box::pin(
-            async move { RegisterAttempts::new(client, key, session).write(identity, expect, change).await },
-        )
+        let operation = TypedOp::plain_write(change.value, Some(change.expiry));
+        let basis = expect.map(WriteBasis::Condition);
+        let write = WriteRequest { basis, ..client.new_write(key.clone(), vec![operation]) };
+        Box::pin(async move {
+            match RegisterAttempts::new(client, key, session).change(identity, write).await? {
+                (_, RegisterOutcome::Applied(version)) => Ok(version),
+                (id, _) => Err(RegisterError::Unknown { id, reason: unexpected_outcome() }),
+            }
+        })
     }
 }
 
 impl<'a> RegisterAttempts<'a> {
     fn new(client: &'a Client, key: Bytes, session: Option<&'a mut WireSessionToken>) -> Self {
-        Self {
-            client,
-            key,
-            session,
-            expiry: Expiry::Never,
-            started_at: Instant::now(),
-            responded_at_ms: 0,
-            may_be_applied: false,
-        }
+        Self { client, key, session, started_at: Instant::now(), responded_at_ms: 0, may_be_applied: false }
     }
 
-    async fn read(&mut self) -> Result<Option<RegisterValue>, RequestError> {
-        match self.execute(RegisterOperation::Read).await? {
-            RegisterOutcome::Found(found) => Ok(found),
-            _ => Err(unexpected_outcome()),
-        }
+    async fn read(&mut self, selection: ReadSelection) -> Result<RegisterOutcome, RequestError> {
+        let read =
+            ReadRequest::new(self.client.bucket.clone(), self.key.clone(), selection, self.client.options());
+        self.execute(KeyRequest::Read(ReadRequest { session: self.session.as_deref().cloned(), ..read }))
+            .await
     }
 
-    async fn write(
-        &mut self,
-        identity: ChangeIdentity,
-        expect: Option<Expectation>,
-        RegisterContents { value, expiry }: RegisterContents,
-    ) -> Result<RegisterVersion, RegisterError> {
-        self.expiry = expiry;
-        let update = |id, acked_before_us| {
-            RegisterOperation::RegisterUpdate(RegisterUpdate {
-                id,
-                acked_before_us,
-                expect: expect.clone(),
-                value: value.clone(),
-                expires_at_ms: None,
-                dependencies: Bytes::new(),
-            })
-        };
-        match self.change(identity, update).await? {
-            (_, RegisterOutcome::Applied(version)) => Ok(version),
-            (id, _) => Err(RegisterError::Unknown { id, reason: unexpected_outcome() }),
-        }
-    }
-
-    /// Sends the change that `operation` builds from its id and its [`RegisterUpdate::acked_before_us`]. Returns the id, and an
-    /// outcome that is no failure.
+    /// Sends `write` under `identity`. Returns the operation id, and an outcome that is no failure.
     async fn change(
         &mut self,
         identity: ChangeIdentity,
-        operation: impl Fn(OperationId, u64) -> RegisterOperation,
+        mut write: WriteRequest,
     ) -> Result<(OperationId, RegisterOutcome), RegisterError> {
         let mut after_us = 0;
         loop {
-            let (id, completed_before_us, issued) =
-                self.identify(identity, after_us).await.map_err(RegisterError::NotApplied)?;
-            let mut outcome = self.execute(operation(id, completed_before_us)).await;
-            // This node has executed a list as a read, but another node may already know a newer cluster version.
-            if matches!(outcome, Ok(RegisterOutcome::Found(_))) && self.may_be_applied {
-                match self.execute(RegisterOperation::Resolve(id)).await {
-                    Ok(RegisterOutcome::Cancelled) => {}
-                    resolved => outcome = resolved,
+            let (id, issued) = self.identify(identity, after_us).await.map_err(RegisterError::NotApplied)?;
+            let acked_before_us = issued.as_ref().map_or(0, |issued| issued.completed_before_us);
+            write.identity = Some(match identity {
+                ChangeIdentity::New | ChangeIdentity::Repeated(_) => {
+                    WriteIdentity::Operation { id, acked_before_us }
                 }
-            }
+                ChangeIdentity::Keyed { .. } => WriteIdentity::KeyedOperation(id),
+            });
+            write.session = self.session.as_deref().cloned();
+            let outcome = self.execute(KeyRequest::Write(write.clone())).await;
             let reason = match (outcome, self.may_be_applied) {
-                (
-                    Ok(
-                        outcome @ (RegisterOutcome::Applied(_)
-                        | RegisterOutcome::Replied(..)
-                        | RegisterOutcome::Found(_)),
-                    ),
-                    _,
-                ) => {
+                (Ok(outcome @ (RegisterOutcome::Applied(_) | RegisterOutcome::Replied(..))), _) => {
                     return Ok((id, outcome));
                 }
-                (Ok(RegisterOutcome::Mismatch(current)), _) => {
-                    return Err(RegisterError::Mismatch { current: current.map(|it| self.with_ttl(it)) });
-                }
+                (Ok(RegisterOutcome::Mismatch(current)), _) => return Err(self.mismatch(current)),
+                (Ok(RegisterOutcome::Found(_)), _) => unexpected_outcome(),
                 (Err(error), false) => return Err(RegisterError::NotApplied(error)),
                 // This id can no longer be applied, and has had no effect.
                 (Ok(outcome @ RegisterOutcome::Cancelled), _)
@@ -433,6 +421,10 @@ impl<'a> RegisterAttempts<'a> {
         }
     }
 
+    fn mismatch(&self, current: Option<RegisterValue>) -> RegisterError {
+        RegisterError::Mismatch { current: current.map(|current| self.with_ttl(current)) }
+    }
+
     fn with_ttl(&self, RegisterValue { value, version, expires_at_ms }: RegisterValue) -> VersionedValue {
         let ttl = expires_at_ms.map(|time_ms| Ttl::of_existing(self.responded_at_ms, time_ms));
         VersionedValue { value, version, ttl }
@@ -447,27 +439,23 @@ impl<'a> RegisterAttempts<'a> {
         self.time_left() > 2 * RETRY_DELAY
     }
 
-    /// Starts a series of attempts. Returns their operation id, their [`RegisterUpdate::acked_before_us`],
-    /// and the id's guard if this client issued the id.
+    /// Starts a series of attempts. Returns their operation id, and the id's guard if this client issued the id.
     async fn identify(
         &mut self,
         identity: ChangeIdentity,
         after_us: u64,
-    ) -> Result<(OperationId, u64, Option<IssuedId<'a>>), RequestError> {
+    ) -> Result<(OperationId, Option<IssuedId<'a>>), RequestError> {
         let (identified, was_sent_before) = match identity {
             ChangeIdentity::New => {
                 let issued = self.new_id(after_us).await?;
-                ((issued.id, issued.completed_before_us, Some(issued)), false)
+                ((issued.id, Some(issued)), false)
             }
-            ChangeIdentity::Repeated(id) => ((id, 0, None), true),
+            ChangeIdentity::Repeated(id) => ((id, None), true),
             ChangeIdentity::Keyed { key, age } => {
                 let now_us = self.new_id(after_us).await?.id.created_at_us;
                 let age_us = age.map_or(0, |age| age.saturating_add(CLOCK_SKEW_MAX).as_micros());
                 let created_us = now_us.saturating_sub(age_us.try_into().unwrap_or(u64::MAX));
-                (
-                    (OperationId { created_at_us: created_us, client: key }, RegisterUpdate::KEYED, None),
-                    age.is_some(),
-                )
+                ((OperationId { created_at_us: created_us, client: key }, None), age.is_some())
             }
         };
         self.may_be_applied = was_sent_before;
@@ -479,7 +467,7 @@ impl<'a> RegisterAttempts<'a> {
             if let Some(issued) = self.client.id_generator.issue(after_us) {
                 return Ok(issued);
             }
-            match self.send_with_retries(|_| Request::FirstId).await {
+            match self.send_with_retries(RoutingRequest::FirstId.into()).await {
                 Ok(Response::FirstId(first)) => self.client.id_generator.initialize(first),
                 Ok(other) => return Err(unexpected_response(other)),
                 Err(error) => return Err(error.into_unapplied()),
@@ -487,38 +475,17 @@ impl<'a> RegisterAttempts<'a> {
         }
     }
 
-    fn execute(
-        &mut self,
-        operation: RegisterOperation,
-    ) -> BoxFuture<'_, Result<RegisterOutcome, RequestError>> {
+    fn execute(&mut self, request: KeyRequest) -> BoxFuture<'_, Result<RegisterOutcome, RequestError>> {
         Box::pin(async move {
-            let bucket = &self.client.bucket;
-            let key = self.key.clone();
-            let session = self.session.as_deref().cloned();
-            let expiry = self.expiry;
-            match &operation {
-                RegisterOperation::RegisterUpdate(update) => {
-                    self.client.report_write(&(&key, update), self.client.timeout);
-                }
-                RegisterOperation::Read => report_read(),
-                _ => {}
-            }
-            let request = |timeout_ms| {
-                let bucket = bucket.clone();
-                let key = key.clone();
-                let operation = operation.clone();
-                let session = session.clone();
-                Request::Register(RegisterRequest { bucket, key, operation, expiry, timeout_ms, session })
-            };
+            let request = request.into();
+            self.client.report_to_window(&request, self.client.timeout);
             match self.send_with_retries(request).await? {
                 Response::Register(RegisterResponse { outcome, now_ms, session }) => {
                     self.responded_at_ms = now_ms;
                     if let RegisterOutcome::Found(Some(found)) = &outcome {
                         report_values(|| found.value.len());
                     }
-                    if let Some(token) = &mut self.session {
-                        token.sealed = session;
-                    }
+                    update_session_token(self.session.as_deref_mut(), session);
                     Ok(outcome)
                 }
                 other => {
@@ -530,21 +497,16 @@ impl<'a> RegisterAttempts<'a> {
     }
 
     /// Tries the key's replicas and the contact node in turn, until one responds, an error is not retryable,
-    /// or the timeout expires. `request` builds the request from the attempt's timeout in milliseconds.
-    async fn send_with_retries(
-        &mut self,
-        request: impl Fn(u32) -> Request,
-    ) -> Result<Response, RequestError> {
+    /// or the timeout expires.
+    async fn send_with_retries(&mut self, mut request: Request) -> Result<Response, RequestError> {
         let client = self.client;
-        let first = request(to_timeout_ms(self.time_left()));
-        client.authorize(&first)?;
-        let is_read =
-            matches!(first, Request::Register(RegisterRequest { operation: RegisterOperation::Read, .. }));
+        client.authorize(&request)?;
         let mut attempt = 0;
         let connections = match &client.transport {
             Transport::Quic(connections) => connections,
             Transport::InProcess(node) => {
-                let response = send_in_process(node, request(to_timeout_ms(self.time_left()))).await;
+                set_timeout(&mut request, self.time_left());
+                let response = send_in_process(node, request).await;
                 return response.inspect_err(|error| self.may_be_applied |= !error.nothing_changed());
             }
         };
@@ -567,12 +529,10 @@ impl<'a> RegisterAttempts<'a> {
             };
             let attempt_timeout = attempt_timeout.min(self.time_left());
             let error = match &node {
-                Ok(node) => {
-                    match call_node(node, &request(to_timeout_ms(attempt_timeout)), attempt_timeout).await {
-                        Ok(response) => return Ok(response),
-                        Err(error) => error,
-                    }
-                }
+                Ok(node) => match call_node(node, &mut request, attempt_timeout).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) => error,
+                },
                 Err((address, reason)) => RequestError::from_dial(*address, reason.clone()),
             };
             self.may_be_applied |= !error.nothing_changed();
@@ -583,7 +543,8 @@ impl<'a> RegisterAttempts<'a> {
                     connections.rotate_contact(&node.caller);
                 }
             }
-            let fails_fast = is_read && client.fails_fast && !has_alternative && error.is_node_failure();
+            let fails_fast =
+                request.is_read() && client.fails_fast && !has_alternative && error.is_node_failure();
             if !is_retryable || fails_fast || !self.has_time() {
                 return Err(error);
             }
@@ -595,16 +556,26 @@ impl<'a> RegisterAttempts<'a> {
     }
 }
 
+fn set_timeout(request: &mut Request, timeout: Duration) {
+    let timeout_ms = match request {
+        Request::Key(KeyRequest::Read(read)) => &mut read.options.timeout_ms,
+        Request::Key(KeyRequest::Write(write)) => &mut write.options.timeout_ms,
+        Request::Key(KeyRequest::Resolve { timeout_ms, .. }) => timeout_ms,
+        _ => return,
+    };
+    *timeout_ms = to_timeout_ms(timeout);
+}
+
 async fn call_node(
     node: &NodeConnection,
-    request: &Request,
+    request: &mut Request,
     attempt_timeout: Duration,
 ) -> Result<Response, RequestError> {
     let address = node.address;
-    check_supported(request, address, &node.connection)?;
+    set_timeout(request, attempt_timeout);
     let deadline = Instant::now() + attempt_timeout + RESPONSE_GRACE;
-    let error = match timeout_at(deadline, node.caller.request_by(request, deadline)).await {
-        Ok(Ok(response)) => return decode_response(&response),
+    let error = match timeout_at(deadline, node.call_by(request, deadline)).await {
+        Ok(Ok(response)) => return response,
         Ok(Err(error)) => error,
         Err(_elapsed) => return Err(RequestError::TimedOut(address)),
     };

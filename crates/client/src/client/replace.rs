@@ -11,8 +11,8 @@ use chinwag_protocol::admin::BucketKind;
 use chinwag_protocol::auth::{AnnouncedChange, Announcement};
 use chinwag_protocol::bulk::SavedValue;
 use chinwag_protocol::register::Expectation;
-use chinwag_protocol::typed::{Expiry, TypedValue};
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Mutation, PutRequest, Request, Response};
+use chinwag_protocol::typed::{Expiry, TypedOp, TypedValue};
+use chinwag_protocol::wire::{ErrorCode, ErrorResponse, KeysRequest, Response, WriteBasis, WriteIdentity};
 use tokio::time::Instant;
 
 use super::failover::repeat_while_transient;
@@ -91,8 +91,8 @@ impl KeyReplacer {
         let Self { client, .. } = self;
         let announcement =
             Announcement { change, bucket: client.bucket_name().to_owned(), prefix: prefix.clone() };
-        match client.send(Request::Announce(announcement.into()), client.timeout).await? {
-            Response::Announced => Ok(()),
+        match client.send(KeysRequest::Announce(announcement.into()), client.timeout).await? {
+            Response::Done => Ok(()),
             other => Err(unexpected_response(other)),
         }
     }
@@ -103,13 +103,13 @@ impl KeyReplacer {
         let send = || {
             let age_ms = created_at.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
             let request =
-                Request::Sync { bucket: client.bucket_name().to_owned(), prefix: prefix.clone(), age_ms };
+                KeysRequest::Sync { bucket: client.bucket_name().to_owned(), prefix: prefix.clone(), age_ms };
             client.send(request, client.timeout.max(SYNC_TIMEOUT_MIN))
         };
         match repeat_while_transient(client.timeout, send).await {
-            Ok(Response::Synced) => Ok(()),
+            Ok(Response::Done) => Ok(()),
             Ok(other) => Err(unexpected_response(other)),
-            // The contact node runs release 0.5, or the bucket was deleted.
+            // The cluster has version 0.5, or the bucket was deleted.
             Err(error) if error.code() == ErrorCode::Invalid => Ok(()),
             Err(error) => Err(error),
         }
@@ -152,35 +152,30 @@ impl KeyReplacer {
             }
             (CurrentValue::Register(_), Some(_)) => return Err(kind_changed()),
         };
-        let context = found.context.sealed();
-        let put = |value, context, expiry| Mutation::Put { value, context, expiry, idempotency_key: None };
-        let mutation = match new {
-            None => put(None, self.kind.has_siblings().then_some(context), None),
-            Some(SavedValue::Siblings(values)) => Mutation::PutSiblings { values, context, idempotency_key },
-            Some(SavedValue::Lww(value, expiry)) => put(Some(value), None, Some(expiry)),
-            Some(SavedValue::Typed(value, expiry)) => Mutation::Apply(value.into_assignment(expiry)),
+        let operations = match new {
+            None => vec![TypedOp::Delete],
+            Some(SavedValue::Siblings(values)) => values
+                .into_iter()
+                .map(|(value, expiry)| TypedOp::plain_write(Some(value), Some(expiry)))
+                .collect(),
+            Some(SavedValue::Lww(value, expiry)) => vec![TypedOp::plain_write(Some(value), Some(expiry))],
+            Some(SavedValue::Typed(value, expiry)) => value.into_assignment(expiry),
             Some(SavedValue::Register(_)) => return Err(kind_changed()),
         };
-        let options = client.options();
-        let session = session.clone().map(|SessionToken(token)| token);
-        let request = &Request::Put(PutRequest {
-            bucket: client.bucket.clone(),
-            key: key.clone(),
-            mutation,
-            options,
-            session,
-        });
+        let mut write = client.new_write(key.clone(), operations);
+        write.wants_replies = self.kind.is_typed();
+        if self.kind.has_siblings() {
+            write.basis = Some(WriteBasis::Context(found.context.sealed()));
+            write.identity = (!write.is_delete()).then_some(WriteIdentity::IdempotencyKey(idempotency_key));
+        }
+        let write = &write;
         let send = || async move {
-            client
-                .send_with_failover(client.replicas(key, &options).await, request.clone(), client.timeout)
-                .await
+            client.send_write(write.clone(), session.clone().map(|SessionToken(token)| token).as_mut()).await
         };
-        match repeat_while_transient(client.timeout, send).await? {
-            Response::Put(response) => match response.replies.into_iter().find_map(Result::err) {
-                Some(error) => Err(ErrorResponse::invalid(error.to_string()).into()),
-                None => Ok(true),
-            },
-            other => Err(unexpected_response(other)),
+        let replies = repeat_while_transient(client.timeout, send).await?.replies;
+        match replies.into_iter().find_map(Result::err) {
+            Some(error) => Err(ErrorResponse::invalid(error.to_string()).into()),
+            None => Ok(true),
         }
     }
 }

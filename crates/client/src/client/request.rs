@@ -1,16 +1,17 @@
 //! The builders of gets and puts, and their results.
 
 use std::future::IntoFuture;
+use std::mem::take;
 use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::{MaxStaleness, Staleness};
-use chinwag_protocol::typed::{Expiry, Ttl, TypedValue};
+use chinwag_protocol::typed::{Expiry, Ttl, TypedOp, TypedValue};
 use chinwag_protocol::wire::{
-    CausalMetadata, Consistency, GetResponse, Mutation, PutRequest, PutResponse, Request, RequestOptions,
-    Response, WireDot, WireSibling,
+    CausalMetadata, Consistency, GetResponse, PutResponse, ReadRequest, ReadSelection, RequestOptions,
+    Response, WireDot, WireSibling, WriteBasis, WriteIdentity, WriteRequest,
 };
 
 use super::{Client, RequestError, to_timeout_ms, unexpected_response};
@@ -216,10 +217,6 @@ macro_rules! request_options {
             pub(super) fn in_session(self, session: Option<&'a mut WireSessionToken>) -> Self {
                 Self { session, ..self }
             }
-
-            fn coordinator_timeout(&self) -> Duration {
-                Duration::from_millis(self.options.timeout_ms.into())
-            }
         }
     };
 }
@@ -240,10 +237,6 @@ impl<'a> Get<'a> {
             entries: Vec::new(),
             session: None,
         }
-    }
-
-    pub(super) fn with_options(self, options: RequestOptions) -> Self {
-        Self { options, ..self }
     }
 
     /// If true, a read that would fail with [`ErrorCode::DependencyLost`] makes the cluster abandon the
@@ -352,49 +345,26 @@ impl<'a> IntoFuture for Get<'a> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let timeout = self.coordinator_timeout();
-            let is_automatic = self.client.routing() == Routing::Automatic;
-            let needs_contact_node = self.local || self.include_metadata && is_automatic;
-            let mut replicas = if needs_contact_node {
-                Vec::new()
-            } else {
-                self.client.replicas(&self.key, &self.options).await
-            };
-            // Any replica can coordinate a read. Prefer one with queued requests, because batched requests
-            // cost less.
-            if is_automatic
-                && let Some(busy) = replicas.iter().position(|replica| replica.caller.queued() > 0)
-            {
-                replicas[..=busy].rotate_right(1);
-            }
-            let request = Request::Get {
-                bucket: self.client.bucket.clone(),
-                key: self.key,
-                options: self.options,
+            let selection = ReadSelection::Versions { entries: self.entries };
+            let read = ReadRequest {
                 local: self.local,
                 max_staleness: self.max_staleness,
                 include_metadata: self.include_metadata,
-                session: self.session.as_deref().cloned(),
                 accept_loss: self.accept_loss,
-                entries: self.entries,
-            };
-            let response = match self.client.send_with_failover(replicas, request, timeout).await? {
-                Response::Get(response) => response,
-                other => return Err(unexpected_response(other)),
+                ..ReadRequest::new(self.client.bucket.clone(), self.key, selection, self.options)
             };
             let GetResponse {
                 siblings,
                 conflicting_deletes,
                 context,
                 metadata,
-                session,
                 waited,
                 staleness,
                 staleness_bound,
                 collection,
                 ttl,
-            } = response;
-            update_session_token(self.session, session);
+                ..
+            } = self.client.send_read(read, self.session).await?;
             let siblings = siblings
                 .into_iter()
                 .map(|WireSibling { dot, written_at_ms, value }| Sibling { dot, written_at_ms, value })
@@ -427,44 +397,61 @@ impl<'a> IntoFuture for Put<'a> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let timeout = self.coordinator_timeout();
-            let replicas = self.client.replicas(&self.key, &self.options).await;
-            let context = self.context.as_ref().map(Context::sealed);
-            let bucket = self.client.bucket.clone();
-            let request = PutRequest {
-                bucket,
-                key: self.key,
-                mutation: Mutation::Put {
-                    value: self.value,
-                    context,
-                    expiry: self.expiry,
-                    idempotency_key: self.idempotency_key,
-                },
+            let write = WriteRequest {
+                basis: self.context.map(|context| WriteBasis::Context(context.sealed())),
+                identity: self.idempotency_key.map(WriteIdentity::IdempotencyKey),
                 options: self.options,
-                session: self.session.as_deref().cloned(),
+                ..self.client.new_write(self.key, vec![TypedOp::plain_write(self.value, self.expiry)])
             };
-            match self.client.send_with_failover(replicas, Request::Put(request), timeout).await? {
-                Response::Put(PutResponse {
-                    context,
-                    dot,
-                    replicas,
-                    session,
-                    sibling_count,
-                    timestamp,
-                    ..
-                }) => {
-                    update_session_token(self.session, session);
-                    Ok(PutResult {
-                        context: Context::from_sealed(context),
-                        dot,
-                        replicas,
-                        sibling_count,
-                        timestamp,
-                    })
-                }
-                other => Err(unexpected_response(other)),
-            }
+            let PutResponse { context, dot, replicas, sibling_count, timestamp, .. } =
+                self.client.send_write(write, self.session).await?;
+            Ok(PutResult { context: Context::from_sealed(context), dot, replicas, sibling_count, timestamp })
         })
+    }
+}
+
+impl Client {
+    /// Reads a key that is not a register, in `session` if there is one.
+    pub(super) async fn send_read(
+        &self,
+        mut read: ReadRequest,
+        session: Option<&mut WireSessionToken>,
+    ) -> Result<GetResponse, RequestError> {
+        read.session = session.as_deref().cloned();
+        let is_automatic = self.routing() == Routing::Automatic;
+        let needs_contact_node = read.local || read.include_metadata && is_automatic;
+        let mut replicas =
+            if needs_contact_node { Vec::new() } else { self.replicas(&read.key, &read.options).await };
+        // Any replica can coordinate a read. Prefer one with queued requests, because batched requests cost less.
+        if is_automatic && let Some(busy) = replicas.iter().position(|replica| replica.caller.queued() > 0) {
+            replicas[..=busy].rotate_right(1);
+        }
+        let timeout = Duration::from_millis(read.options.timeout_ms.into());
+        match self.send_with_failover(replicas, read.into(), timeout).await? {
+            Response::Get(mut response) => {
+                update_session_token(session, take(&mut response.session));
+                Ok(response)
+            }
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Writes a key that is not a register, in `session` if there is one.
+    pub(super) async fn send_write(
+        &self,
+        mut write: WriteRequest,
+        session: Option<&mut WireSessionToken>,
+    ) -> Result<PutResponse, RequestError> {
+        write.session = session.as_deref().cloned();
+        let replicas = self.replicas(&write.key, &write.options).await;
+        let timeout = Duration::from_millis(write.options.timeout_ms.into());
+        match self.send_with_failover(replicas, write.into(), timeout).await? {
+            Response::Put(mut response) => {
+                update_session_token(session, take(&mut response.session));
+                Ok(response)
+            }
+            other => Err(unexpected_response(other)),
+        }
     }
 }
 

@@ -7,13 +7,14 @@ use chinwag_protocol::wire::{ErrorCode, ErrorResponse};
 use super::{Apply, ApplyResult, Client, RequestError};
 
 impl Client {
-    /// Applies 1 to 1,024 `operations` to `key` in a typed or register bucket, in order and as one write.
+    /// Applies 1 to 1,024 `operations` to `key` in a bucket without siblings, in order and as one write.
     ///
     /// Returns a builder with the options and defaults of [`Client::put`]. Each operation has its own result, and a failed
     /// operation does not stop the others. A list of [reads](TypedOp::is_read) writes nothing.
     ///
     /// - In a typed bucket, the operations see the key as one coordinator has read it at the request's consistency level.
     ///   The client never resends a request that may have been applied.
+    /// - In an `lww` bucket, the list can only read, set and delete. Its last write is stored.
     /// - In a register, the list is linearizable, whatever the level is. [`Client::apply_to_register`] has the details.
     ///
     /// # Errors
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_increment_is_not_resent_after_a_lost_connection() {
+    async fn a_get_is_resent_after_a_lost_connection_and_an_unsent_write_changes_nothing() {
         let secret = ClusterSecret::from_bytes([1; 32]);
         let identity = |kind| TlsIdentity::mint(&secret, kind, [2; 32]).unwrap();
         let any_port = (Ipv4Addr::LOCALHOST, 0).into();
@@ -229,13 +230,11 @@ mod tests {
         let client =
             Client::with_quic(quinn::Endpoint::client(any_port).unwrap(), config, &addresses).unwrap();
 
-        let outcome = client.increment("key", 1).await;
-        assert_matches!(outcome, Err(RequestError::ConnectionLost(_)));
-        assert_eq!(requests.swap(0, Relaxed), 1);
         client.get("key").await.unwrap_err();
         // A get fails over to the other node, and is then sent again after each pause.
         let pauses = (client.timeout + RESPONSE_GRACE).div_duration_f64(RESEND_PAUSE);
         let gets = requests.load(Relaxed);
         assert!((2.0..=2.0 + pauses).contains(&(gets as f64)), "{gets}");
+        assert_matches!(client.increment("key", 1).await, Err(error) if error.nothing_changed());
     }
 }

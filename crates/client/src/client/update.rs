@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use chinwag_protocol::admin::BucketKind;
 use chinwag_protocol::register::Expectation;
 use chinwag_protocol::session::WireSessionToken;
 use chinwag_protocol::staleness::MaxStaleness;
@@ -170,7 +171,16 @@ impl Client {
         let mut rejected = None;
         loop {
             let Some(current) = self.read_siblings(&key, session.as_deref_mut(), &mut backoff).await? else {
-                return Box::pin(self.update_register(key, merge, ttl, session, backoff)).await;
+                let updating =
+                    self.update_register(key.clone(), merge, ttl, session.as_deref_mut(), &backoff);
+                match Box::pin(updating).await {
+                    Err(UpdateError::NotApplied(error))
+                        if self.has_kind_changed(BucketKind::Register, &error).await =>
+                    {
+                        continue;
+                    }
+                    result => return result,
+                }
             };
             let values = self.values_to_merge(&current)?;
             let context = Some(current.context).filter(|context| !context.is_empty()).ok_or_else(|| {
@@ -211,14 +221,18 @@ impl Client {
         backoff: &mut Backoff,
     ) -> Result<Option<GetResult>, RequestError> {
         loop {
-            match self
-                .get(key.clone())
-                .max_staleness(MaxStaleness::Off)
-                .in_session(session.as_deref_mut())
-                .await
-            {
+            let kind = match self.bucket_kind().await {
+                Ok(kind) if kind.has_registers() => return Ok(None),
+                Ok(kind) => kind,
+                Err(error) => {
+                    backoff.wait_after(error).await?;
+                    continue;
+                }
+            };
+            let get = self.get(key.clone()).max_staleness(MaxStaleness::Off);
+            match get.in_session(session.as_deref_mut()).await {
                 Ok(result) => return Ok(Some(result)),
-                Err(error) if error.code() == ErrorCode::WrongKind => return Ok(None),
+                Err(error) if self.has_kind_changed(kind, &error).await => {}
                 Err(error) => backoff.wait_after(error).await?,
             }
         }
@@ -277,7 +291,7 @@ impl Client {
         merge: &mut MergeFn<'_>,
         ttl: Option<Duration>,
         mut session: Option<&mut WireSessionToken>,
-        backoff: Backoff,
+        backoff: &Backoff,
     ) -> Result<Bytes, UpdateError> {
         let mut latest = self.read_in_session(key.clone(), session.as_deref_mut()).await?;
         while Instant::now() < backoff.deadline {

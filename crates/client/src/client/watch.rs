@@ -12,7 +12,7 @@ use chinwag_protocol::listing::{
     ChangeLogSegment, ChangesRequest, ChangesResponse, CompareRequest, CompareResponse, KeySelector,
     ListRequest, MinimumTokens, PAGE_KEYS_MAX, PollRequest, PollResponse,
 };
-use chinwag_protocol::wire::{ErrorResponse, Request, Response};
+use chinwag_protocol::wire::{ErrorResponse, KeysRequest, Response};
 use futures_util::StreamExt;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
@@ -252,7 +252,7 @@ impl Watch {
             epoch: cursor.epoch,
         };
         let timeout = Duration::from_millis(wait_ms.into()) + client.timeout;
-        match client.send(Request::Poll(request.into()), timeout).await? {
+        match client.send(KeysRequest::Poll(request.into()), timeout).await? {
             Response::Poll(polled) => Ok(polled),
             other => Err(unexpected_response(other)),
         }
@@ -274,7 +274,7 @@ impl Watch {
         let request =
             CompareRequest { page, offsets: cursor.offsets.clone(), unverified: cursor.unverified.clone() };
         let CompareResponse { keys, minimums, next, failed } =
-            match self.client.send(Request::Compare(request.into()), self.client.timeout).await? {
+            match self.client.send(KeysRequest::Compare(request.into()), self.client.timeout).await? {
                 Response::Compare(compared) => compared,
                 other => return Err(unexpected_response(other)),
             };

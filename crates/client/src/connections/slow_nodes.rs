@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use chinwag_protocol::wire::Request;
+use chinwag_protocol::wire::RoutingRequest;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -49,7 +49,8 @@ impl ConnectionManager {
         let round_trip = node.connection.min_rtt();
         let nearest =
             replicas.lock().connected.values().map(|it| it.connection.min_rtt()).fold(round_trip, Ord::min);
-        let is_slow = timeout(2 * nearest + SLOW_MARGIN, node.caller.request(&Request::Ready)).await.is_err();
+        let is_slow =
+            timeout(2 * nearest + SLOW_MARGIN, node.call(&RoutingRequest::Ready.into())).await.is_err();
         replicas.lock().routes.set_slow(node.address, is_slow);
         is_slow
     }

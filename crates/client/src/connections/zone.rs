@@ -6,10 +6,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use chinwag_protocol::codec;
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::tls::certificate_rejection;
-use chinwag_protocol::wire::{ErrorResponse, Request, Response, ZoneInfo};
+use chinwag_protocol::wire::{
+    ErrorResponse, KeyRequest, KeysRequest, Request, Response, RoutingRequest, ZoneInfo,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::{ConnectionManager, NodeConnection};
@@ -66,11 +67,13 @@ impl ConnectionManager {
     /// route by key has a zone only if it was given one.
     pub(crate) fn must_stay_in_zone(&self, request: &Request) -> bool {
         let consistency = match request {
-            Request::Get { options, local: false, .. } => options.consistency,
-            Request::Put(put) => put.options.consistency,
-            Request::List(list) | Request::ListConflicts(list) => list.coverage.consistency,
-            Request::Poll(poll) => poll.changes.coverage.consistency,
-            Request::Compare(compare) => compare.page.coverage.consistency,
+            Request::Key(KeyRequest::Read(read)) if !read.local => read.options.consistency,
+            Request::Key(KeyRequest::Write(write)) => write.options.consistency,
+            Request::Keys(KeysRequest::List(page) | KeysRequest::ListConflicts(page)) => {
+                page.coverage.consistency
+            }
+            Request::Keys(KeysRequest::Poll(poll)) => poll.changes.coverage.consistency,
+            Request::Keys(KeysRequest::Compare(compare)) => compare.page.coverage.consistency,
             _ => return false,
         };
         consistency.is_local() && (self.replicas.is_some() || self.zone.lock().is_in_use())
@@ -143,19 +146,19 @@ impl ConnectionManager {
         deadline: Instant,
     ) -> Result<bool, RequestError> {
         let address = node.address;
-        let response = timeout_at(deadline, node.caller.request(&Request::Zones)).await;
+        let response = timeout_at(deadline, node.call(&RoutingRequest::Zones.into())).await;
         if let Some(reason) = certificate_rejection(&node.connection) {
             return Err(RequestError::from_dial(address, reason));
         }
-        match response.ok().and_then(|bytes| codec::decode(&bytes.ok()?).ok()) {
-            Some(Response::Zones(zones)) => {
+        match response {
+            Ok(Ok(Ok(Response::Zones(zones)))) => {
                 let mut zone = self.zone.lock();
                 zone.name = zone.name.take().or_else(|| zones.own.clone());
                 let is_in_zone = zones.own == zone.name;
                 zone.refresh(zones);
                 Ok(is_in_zone)
             }
-            Some(Response::Error(error)) => Err(error.into()),
+            Ok(Ok(Err(error @ RequestError::Response(_)))) => Err(error),
             _ => Err(ErrorResponse::unavailable(format!("{address} did not report its zone")).into()),
         }
     }

@@ -30,9 +30,9 @@ pub enum Expectation {
     Value(Bytes),
     /// The register has a value with exactly this version.
     Version(RegisterVersion),
-    /// The register has a value. The node that receives the change must run release 0.6 or later.
+    /// The register has a value.
     Present,
-    /// The register has a value with one of these versions. The node that receives the change must run release 0.6 or later.
+    /// The register has a value with one of these versions.
     AnyVersion(Vec<RegisterVersion>),
 }
 
@@ -50,7 +50,7 @@ impl Expectation {
 }
 
 /// An operation on a register.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RegisterOperation {
     /// Reads the value.
     Read,
@@ -64,16 +64,16 @@ pub enum RegisterOperation {
     /// Deletes the value if its expiry time has passed. Unlike a read, this operation always runs a Paxos round,
     /// which also updates an acceptor that has missed a later change.
     Expire,
-    /// Applies a list of operations to the value that the proposer finds. A cluster whose version lacks such lists executes
-    /// a [read](Self::Read) instead.
+    /// Applies a list of operations to the value that the proposer finds.
     Apply(RegisterList),
     /// Like [`Expire`](Self::Expire), and also drops the replies of the lists that were created up to this time, in microseconds
     /// since the Unix epoch. Replies can contain earlier values. A repeat of such a list is not applied again.
     ForgetReplies(u64),
 }
 
-/// A change that the proposer computes from the register's state, as CASPaxos allows for any function.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A change that the proposer computes from the register's state, as CASPaxos allows for any function. The driver
+/// has the operations, and [evaluates](super::ProposerDriver::evaluate) them.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterList {
     /// The id of the change. It must be the same in every retry.
     pub id: OperationId,
@@ -81,8 +81,6 @@ pub struct RegisterList {
     pub acked_before_us: u64,
     /// The condition for applying any of the operations. `None` makes the list unconditional.
     pub expect: Option<Expectation>,
-    /// The encoded operations, which are opaque to this crate. The driver [evaluates](super::ProposerDriver::evaluate) them.
-    pub operations: Bytes,
 }
 
 /// The effect of a [`RegisterList`] on one state of its register.
@@ -106,7 +104,7 @@ pub struct RegisterWrite {
 }
 
 /// A write, compare-and-set or delete.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterUpdate {
     /// The id of the change. It must be the same in every retry.
     pub id: OperationId,

@@ -86,6 +86,10 @@ pub trait ProposerDriver<K, A> {
     /// Returns the effect on `state` of the [list](RegisterOperation::Apply) for which `responder` waits. Each round evaluates
     /// the list again, and only the effect of a chosen round counts.
     fn evaluate(&self, responder: &A, state: &RegisterState) -> ListEffect;
+    /// Returns true if the operation for which `responder` waits must no longer take effect. The default is false.
+    fn is_late(&self, _responder: &A) -> bool {
+        false
+    }
     /// Sends a request to all acceptors of a register. `call` is a unique number for this broadcast, and must
     /// be passed to [`Proposer::handle_response`] with each response.
     ///
@@ -251,12 +255,7 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
             if register.is_transferring {
                 register.postpone_deadlines(ROUND_TIMEOUT_MIN + (now - register.deadline()));
             }
-            for late in register.waiting.extract_if(.., |it| it.deadline <= now) {
-                driver.complete(
-                    late.responder,
-                    if late.may_be_applied { ProposerResult::Unknown } else { ProposerResult::NotApplied },
-                );
-            }
+            register.waiting.extract_if(.., |it| it.deadline <= now).for_each(|late| late.abandon(driver));
             if register.phase_deadline <= now {
                 register.phase = RoundPhase::Idle;
             }
@@ -443,6 +442,13 @@ impl<K: Ord + Clone + AsRef<[u8]>, A> Proposer<K, A> {
     }
 }
 
+impl<A> PendingOperation<A> {
+    fn abandon<K>(self, driver: &mut impl ProposerDriver<K, A>) {
+        let result = if self.may_be_applied { ProposerResult::Unknown } else { ProposerResult::NotApplied };
+        driver.complete(self.responder, result);
+    }
+}
+
 impl<K, A> ActiveRegister<K, A> {
     fn new(key: K) -> Self {
         Self {
@@ -471,7 +477,9 @@ impl<K, A> ActiveRegister<K, A> {
     /// Applies the first `BATCH_MAX` waiting operations to `state`, and records their tentative results.
     /// Operations wait in order of arrival, so the batch includes every operation that a failed round has
     /// proposed, and no tentative result from such a round survives.
-    fn apply(&mut self, state: &mut RegisterState, driver: &impl ProposerDriver<K, A>) {
+    fn apply(&mut self, state: &mut RegisterState, driver: &mut impl ProposerDriver<K, A>) {
+        let late = Vec::from_iter(self.waiting.extract_if(.., |it| driver.is_late(&it.responder)));
+        late.into_iter().for_each(|late| late.abandon(driver));
         let now_ms = driver.wall_time_ms();
         for waiting in self.waiting.iter_mut().take(BATCH_MAX) {
             state.expire(now_ms);

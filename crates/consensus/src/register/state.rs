@@ -338,12 +338,7 @@ mod tests {
     fn list_whose_replies_were_forgotten_is_not_applied_again() {
         let list = |created_at_us| {
             let id = OperationId { created_at_us, client: KEY };
-            RegisterOperation::Apply(RegisterList {
-                id,
-                acked_before_us: 0,
-                expect: None,
-                operations: Bytes::new(),
-            })
+            RegisterOperation::Apply(RegisterList { id, acked_before_us: 0, expect: None })
         };
         let effect =
             |_: &_| ListEffect { write: Some(RegisterWrite::default()), replies: "old value".into() };

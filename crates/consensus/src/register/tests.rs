@@ -236,7 +236,7 @@ fn list(sim: &Simulation, client: u64) -> RegisterOperation {
     else {
         unreachable!("a change is an update")
     };
-    RegisterOperation::Apply(RegisterList { id, acked_before_us, expect: None, operations: Bytes::new() })
+    RegisterOperation::Apply(RegisterList { id, acked_before_us, expect: None })
 }
 
 #[test]

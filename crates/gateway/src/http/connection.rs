@@ -13,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Incoming};
 use hyper::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, X_CONTENT_TYPE_OPTIONS};
-use hyper::http::{HeaderValue, Method, Request, StatusCode, Version};
+use hyper::http::{HeaderName, HeaderValue, Method, Request, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
@@ -32,6 +32,9 @@ use crate::shared::limits::{
     STREAMS_MAX, TRANSFER_TIMEOUT,
 };
 use crate::shared::state::GatewayState;
+
+/// The time from which a client computes the deadline of a write.
+const TIME: HeaderName = HeaderName::from_static("chinwag-time");
 
 /// The state that the requests of one connection share.
 struct HttpConnection {
@@ -192,6 +195,8 @@ impl HttpConnection {
         // A cache would add staleness that is not measured, and a value that a browser sniffs as HTML could
         // steal a token.
         response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
+        let time_ms = self.gateway.settings.client.ordering_time_ms();
+        response.headers_mut().extend(time_ms.map(|time_ms| (TIME, time_ms.into())));
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
         response
     }

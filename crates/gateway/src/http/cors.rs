@@ -18,7 +18,8 @@ pub(crate) fn layer(origins: &[Origin]) -> Option<CorsLayer> {
         return None;
     }
     let documented = ROUTES.iter().flat_map(|route| route.responses).flat_map(|response| response.3);
-    let mut exposed = Vec::from_iter(documented.map(|header| header.name).chain(["Retry-After"]));
+    let mut exposed =
+        Vec::from_iter(documented.map(|header| header.name).chain(["Chinwag-Time", "Retry-After"]));
     exposed.sort_unstable();
     exposed.dedup();
     let layer = CorsLayer::new()

@@ -20,6 +20,7 @@ use crate::documents::{KeyDocument, remaining_ms};
 
 const CONTEXT: HeaderName = HeaderName::from_static("chinwag-context");
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
+const DEADLINE: HeaderName = HeaderName::from_static("chinwag-deadline");
 const STALENESS: HeaderName = HeaderName::from_static("chinwag-staleness");
 const SIBLING_COUNT: HeaderName = HeaderName::from_static("chinwag-sibling-count");
 const STALENESS_BOUND_MS: HeaderName = HeaderName::from_static("chinwag-staleness-bound-ms");
@@ -48,6 +49,7 @@ pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), P
     let timeout = timeout(call).await?;
     let consistency = call.query("consistency")?.unwrap_or_default();
     let strict = call.flag("strict")?;
+    let deadline_ms = call.header(&DEADLINE)?;
     let settings = &call.gateway.settings;
     let for_bucket = |client: &Client| {
         client.on_behalf_of(call.principal.clone()).bucket(call.bucket()).with_timeout(timeout)
@@ -58,7 +60,7 @@ pub(crate) async fn client_for(call: &ApiCall) -> Result<(Client, BucketKind), P
         BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed => client,
         BucketKind::Register => for_bucket(&settings.register_client),
     };
-    Ok((client.consistency(consistency).strict(strict), kind))
+    Ok((client.consistency(consistency).strict(strict).with_deadline(deadline_ms), kind))
 }
 
 impl BucketClient {

@@ -102,6 +102,14 @@ pub(crate) const IDEMPOTENCY_KEY: Parameter = parameter(
      with the same value and context appear as one sibling. A register applies the write once, and returns the \
      original result to retries. Other kinds of bucket reject the header.",
 );
+pub(crate) const DEADLINE: Parameter = parameter(
+    ParameterLocation::Header,
+    "Chinwag-Deadline",
+    r#"{"type": "integer", "minimum": 0, "maximum": 18446744073709551615}"#,
+    "The time after which no node may order the write, so that a delayed request cannot replace a newer write. To compute it, \
+     take the header Chinwag-Time of an earlier response, and add the milliseconds from that response until shortly before the \
+     client's timeout. A late write changes nothing, and fails with status 503.",
+);
 pub(crate) const ETAG: Parameter =
     parameter(ParameterLocation::Header, "ETag", ETAG_SCHEMA, "A register's version.");
 pub(crate) const STALENESS: Parameter = parameter(

@@ -14,8 +14,8 @@ use hyper::http::header::ALLOW;
 use super::call::{Access, ApiCall, HandlerFuture, HandlerResult, RequestSource};
 use super::duration::duration_pattern;
 use super::parameters::{
-    BUCKET, CONSISTENCY, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX, Parameter,
-    ParameterLocation, RETRY_AGE, STRICT, TEXT_SCHEMA, TIMEOUT, TTL, parameter,
+    BUCKET, CONSISTENCY, DEADLINE, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY_IN_QUERY, MAX_STALENESS, PREFIX,
+    Parameter, ParameterLocation, RETRY_AGE, STRICT, TEXT_SCHEMA, TIMEOUT, TTL, parameter,
 };
 use super::problem::{Code, Problem};
 use super::response::json;
@@ -146,7 +146,7 @@ const BATCH_PUT: Route = Route {
     id: "batch_put",
     summary: "Write several keys (not atomically)",
     path: "/v1/buckets/{bucket}/batch/put",
-    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT, IDEMPOTENCY_KEY, RETRY_AGE, TTL],
+    parameters: &[BUCKET, CONSISTENCY, TIMEOUT, STRICT, IDEMPOTENCY_KEY, RETRY_AGE, DEADLINE, TTL],
     problems: &[Code::NoBucket, Code::WrongKind, Code::NotIdempotent, Code::Refused, Code::Unavailable],
     access: Access::Write,
     body: Some(json_of::<multi_key::Batch<multi_key::Put>>()),

@@ -10,7 +10,8 @@ use chinwag_client::{Client, KeySelector, OperationId};
 use chinwag_protocol::auth::{AccessToken, Authorizer};
 use chinwag_protocol::memory::{ClientIp, MemoryPool};
 use chinwag_protocol::wire::{
-    ErrorResponse, GetResponse, PutRequest, Request, RequestHandler, Response, WireSibling,
+    BucketRequest, ErrorResponse, GetResponse, KeyRequest, KeysRequest, ReadRequest, Request, RequestHandler,
+    Response, RoutingRequest, WireSibling, WriteRequest,
 };
 use h2::client::{ResponseFuture, SendRequest};
 use hyper::http;
@@ -46,31 +47,42 @@ impl RequestHandler for FakeNode {
         };
         let (mut sender, receiver) = oneshot::channel();
         let response = match request {
-            Request::Buckets => Response::Buckets(vec![
+            Request::Bucket(BucketRequest::Buckets) => Response::Buckets(vec![
                 bucket("b", BucketKind::Siblings),
                 bucket("l", BucketKind::Lww),
                 bucket("r", BucketKind::Register),
             ]),
-            Request::FirstId => Response::FirstId(OperationId { created_at_us: 1, client: 1 }),
-            Request::Get { key, .. } if key == "large" => Response::Get(GetResponse {
-                siblings: vec![WireSibling { dot: (1, 1), written_at_ms: 0, value: vec![0; 1 << 20].into() }],
-                ..GetResponse::default()
-            }),
+            Request::Routing(RoutingRequest::FirstId) => {
+                Response::FirstId(OperationId { created_at_us: 1, client: 1 })
+            }
+            Request::Key(KeyRequest::Read(ReadRequest { key, .. })) if key == "large" => {
+                Response::Get(GetResponse {
+                    siblings: vec![WireSibling {
+                        dot: (1, 1),
+                        written_at_ms: 0,
+                        value: vec![0; 1 << 20].into(),
+                    }],
+                    ..GetResponse::default()
+                })
+            }
             request if reads_the_key_never(&request) => {
                 tokio::spawn(async move { sender.closed().await });
                 return receiver;
             }
-            Request::Get { key, .. } | Request::Put(PutRequest { key, .. }) if key == "slow" => {
+            Request::Key(KeyRequest::Read(ReadRequest { key, .. }))
+            | Request::Key(KeyRequest::Write(WriteRequest { key, .. }))
+                if key == "slow" =>
+            {
                 tokio::spawn(async move {
                     sleep(Duration::from_secs(9)).await;
                     sender.send(Response::Get(GetResponse::default()))
                 });
                 return receiver;
             }
-            Request::Get { options, .. } if options.strict => {
+            Request::Key(KeyRequest::Read(ReadRequest { options, .. })) if options.strict => {
                 Response::Error(ErrorResponse::invalid("the cause").with_hint("the remedy"))
             }
-            Request::Register(request) if request.key == "down" => {
+            Request::Key(request) if request.target() == (Some("r"), &"down".into()) => {
                 Response::Error(ErrorResponse::unavailable("no majority"))
             }
             _ => Response::Error(ErrorResponse::unknown("the member's reason")),
@@ -82,8 +94,8 @@ impl RequestHandler for FakeNode {
 
 fn reads_the_key_never(request: &Request) -> bool {
     match request {
-        Request::Get { key, .. } => key == "never",
-        Request::Poll(poll) => poll.changes.keys == KeySelector::One("never".into()),
+        Request::Key(KeyRequest::Read(ReadRequest { key, .. })) => key == "never",
+        Request::Keys(KeysRequest::Poll(poll)) => poll.changes.keys == KeySelector::One("never".into()),
         _ => false,
     }
 }
@@ -575,7 +587,7 @@ async fn a_gateway_that_requires_tokens_is_not_ready_without_a_policy() {
     impl RequestHandler for ReadyNode {
         fn handle_request(self: Arc<Self>, _: Request) -> oneshot::Receiver<Response> {
             let (sender, receiver) = oneshot::channel();
-            sender.send(Response::Ready).unwrap();
+            sender.send(Response::Done).unwrap();
             receiver
         }
     }

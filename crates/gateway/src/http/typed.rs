@@ -1,14 +1,12 @@
-//! The handler for `POST` to a key of a typed or register bucket.
+//! The handler for `POST` to a key of a bucket without siblings.
 
 use bytes::Bytes;
-use chinwag_client::admin::BucketKind;
 use chinwag_client::typed::{
     Comparison, ExpiryCondition, SetOptions, TypedError, TypedOp, TypedReply, TypedResult, TypedValue,
     ValueType,
 };
 use chinwag_client::{ApplyResult, RequestError};
 use chinwag_protocol::auth::{AccessLevel, Permission};
-use chinwag_protocol::features::check_operations;
 use chinwag_protocol::stall::WriteScope;
 use chinwag_protocol::typed::OPERATIONS_MAX;
 use schemars::JsonSchema;
@@ -292,8 +290,6 @@ pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
     call.principal.require("apply", Permission::Keys { level, bucket: &call.bucket(), prefix: &key })?;
     let mut bucket_client = BucketClient::for_change(&call, &headers, Some(&call.body)).await?;
     let kind = bucket_client.kind;
-    check_operations(&operations, &call.bucket(), kind, kind.is_typed())
-        .map_err(|error| Problem::from_write_error(error.into()))?;
     let ApplyResult { mut replies, version, .. } = if kind.has_registers() {
         let scope =
             if is_read { WriteScope::Seen } else { WriteScope::of_register_list(headers.expect.as_ref()) };
@@ -306,19 +302,19 @@ pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
             DecidedChange::Mismatch(response) => return Ok(bucket_client.with_session(response)),
         }
     } else if is_read {
-        apply_to_typed(&mut bucket_client, key, operations).await.map_err(Problem::from_read_error)?
+        apply_once(&mut bucket_client, key, operations).await.map_err(Problem::from_read_error)?
     } else {
         idempotency::reject(&call, Some(IDEMPOTENT_ALTERNATIVE))?;
         call.reject_late_write(WriteScope::Any)?;
         let has_increment = operations.iter().any(|operation| matches!(operation, TypedOp::Increment { .. }));
-        apply_to_typed(&mut bucket_client, key, operations).await.map_err(|error| {
-            match Problem::from_write_error(error) {
+        apply_once(&mut bucket_client, key, operations).await.map_err(
+            |error| match Problem::from_write_error(error) {
                 problem if problem.code == Code::Unknown && has_increment => {
                     problem.with_hint("if you repeat the increment, it may count twice")
                 }
                 problem => problem,
-            }
-        })?
+            },
+        )?
     };
     let result = if let Some(only) = replies.pop_if(|_| !is_list) {
         OperationResult::One(document(only)?)
@@ -331,8 +327,8 @@ pub(crate) async fn apply(call: ApiCall) -> HandlerResult {
     Ok(bucket_client.with_session(with_etag(json(&result), version)))
 }
 
-async fn apply_to_typed(
-    BucketClient { client, session, .. }: &mut BucketClient,
+async fn apply_once(
+    BucketClient { client, session, kind }: &mut BucketClient,
     key: Bytes,
     operations: Vec<TypedOp>,
 ) -> Result<ApplyResult, RequestError> {
@@ -340,5 +336,5 @@ async fn apply_to_typed(
         Some(session) => session.apply(key, operations),
         None => client.apply(key, operations),
     };
-    request.bucket_kind(BucketKind::Typed).await
+    request.bucket_kind(*kind).await
 }

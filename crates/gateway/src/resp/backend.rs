@@ -1,4 +1,4 @@
-//! Applies operations to one key, with the requests that the bucket's kind provides.
+//! Applies operations to one key.
 //!
 //! A write whose outcome is unknown is never sent again.
 
@@ -7,10 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chinwag_client::admin::BucketKind;
-use chinwag_client::typed::{Ttl, TypedError, TypedOp, TypedReply};
-use chinwag_client::{Client, ErrorResponse, MaxStaleness, RequestError};
-use chinwag_protocol::draft::StringDraft;
+use chinwag_client::typed::{TypedOp, TypedReply};
+use chinwag_client::{Client, ErrorResponse, RequestError};
+use chinwag_protocol::deadline::deadline_ms;
 use chinwag_protocol::stall::WriteScope;
 use tokio::time::{Instant, timeout_at};
 
@@ -77,7 +76,11 @@ impl Backend {
             return Err(CommandError::new(ErrorPrefix::TryAgain, message));
         }
         let client = self.group.as_deref().unwrap_or_else(|| self.login.client(self.database.kind));
-        Ok(client.bucket(&self.database.bucket).with_timeout(timeout))
+        // A client with a connection would wait for longer than the command does.
+        let now_ms = (!self.gateway.settings.is_embedded || self.database.kind.has_registers())
+            .then(|| client.ordering_time_ms());
+        let deadline_ms = now_ms.flatten().map(|now_ms| deadline_ms(now_ms, timeout + RESPONSE_MARGIN));
+        Ok(client.bucket(&self.database.bucket).with_timeout(timeout).with_deadline(deadline_ms))
     }
 
     /// Returns a backend whose requests an overloaded node rejects either all or not at all.
@@ -105,68 +108,24 @@ impl Backend {
     ) -> CommandResult<Vec<OperationResult>> {
         let is_read = operations.iter().all(TypedOp::is_read);
         if !is_read {
-            self.reject_late_write()?;
+            self.age.check(&self.gateway.stalls, WriteScope::Any).map_err(RequestError::from)?;
         }
-        let results = match self.database.kind {
-            BucketKind::Lww => self.apply_to_lww(key, &operations).await?,
-            kind => {
-                let to_error = if is_read { CommandError::from_read_error } else { CommandError::from };
-                let applied = if kind.has_registers() {
-                    send!(self, |sender| sender.apply_to_register(key, operations)).map_err(to_error)??
-                } else {
-                    send!(self, |sender| sender.apply(key, operations).bucket_kind(kind))
-                        .flatten()
-                        .map_err(to_error)?
-                };
-                applied.replies.into_iter().map(|reply| Ok(reply?)).collect()
-            }
+        let to_error = if is_read { CommandError::from_read_error } else { CommandError::from };
+        let kind = self.database.kind;
+        // The error of a register has the operation id.
+        let applied = if kind.has_registers() {
+            send!(self, |sender| sender.apply_to_register(key, operations)).map_err(to_error)??
+        } else {
+            send!(self, |sender| sender.apply(key, operations).bucket_kind(kind))
+                .flatten()
+                .map_err(to_error)?
         };
+        let results = Vec::from_iter(applied.replies.into_iter().map(|reply| Ok(reply?)));
         for result in &results {
             if let Ok(TypedReply::Value(value, _)) = result {
                 let counter = if value.is_some() { &self.state.hits } else { &self.state.misses };
                 counter.fetch_add(1, Relaxed);
             }
-        }
-        Ok(results)
-    }
-
-    /// Applies the stall rule.
-    fn reject_late_write(&self) -> Result<(), RequestError> {
-        Ok(self.age.check(&self.gateway.stalls, WriteScope::Any)?)
-    }
-
-    fn draft(&self, value: Option<Bytes>, ttl: Option<Ttl>) -> StringDraft {
-        StringDraft::new(value, ttl, self.gateway.settings.authorizer.now_ms())
-            .with_default_expiry(self.database.default_expiry)
-    }
-
-    /// Sends only the last write, which replaces the others. A read before it only determines the replies, so a
-    /// delete is sent even if that read has found nothing: another replica may have a value.
-    async fn apply_to_lww(&self, key: Bytes, operations: &[TypedOp]) -> CommandResult<Vec<OperationResult>> {
-        let last_write = operations.iter().rfind(|operation| !operation.is_read());
-        let mut draft = if let [TypedOp::Set(..), ..] = operations {
-            self.draft(None, None)
-        } else {
-            let max_staleness =
-                if last_write.is_some() { MaxStaleness::Off } else { MaxStaleness::default() };
-            let read = send!(self, |sender| sender.get(key.clone()).max_staleness(max_staleness));
-            let mut found = read.flatten().map_err(CommandError::from_read_error)?;
-            if last_write.is_some() {
-                self.reject_late_write()?;
-            }
-            self.draft(found.siblings.pop().map(|sibling| sibling.value), found.ttl)
-        };
-        let results = operations.iter().map(|operation| Ok(draft.apply(operation)?)).collect();
-        match last_write {
-            None => {}
-            Some(TypedOp::Set(value, options)) => {
-                send!(self, |sender| match options.expiry {
-                    Some(expiry) => sender.put(key, value.clone()).expiry(expiry),
-                    None => sender.put(key, value.clone()),
-                })??;
-            }
-            Some(TypedOp::Delete) => drop(send!(self, |sender| sender.delete(key, None))??),
-            Some(_) => return Err(TypedError::Unsupported.into()),
         }
         Ok(results)
     }

@@ -1,4 +1,4 @@
-//! Combines the pipelined writes of one typed key, which would otherwise wait for one sync after another.
+//! Combines the pipelined writes of one key, which would otherwise wait for one sync after another.
 //!
 //! The commands still take their turns in order. The first one applies the operations of all that wait behind it, as a transaction
 //! would, and the others find their results.
@@ -36,9 +36,13 @@ pub(super) fn combinable_operation<'a>(
     backend: &Backend,
     size: usize,
 ) -> Option<&'a TypedOp> {
-    let DataCommand::Key(_, operation, _) = command else { return None };
+    let operation = match command {
+        DataCommand::Key(_, operation, _) => operation,
+        DataCommand::Keys(operations, _) if let [(_, only)] = &operations[..] => only,
+        _ => return None,
+    };
     // The stall rule checks the oldest command, which covers a later one unless that one was left unread.
-    let may_join = backend.database.kind.is_typed() && !backend.age.was_unread && size <= COMMAND_BYTES_MAX;
+    let may_join = !backend.age.was_unread && size <= COMMAND_BYTES_MAX;
     (may_join && is_write_with_short_reply(operation)).then_some(operation)
 }
 

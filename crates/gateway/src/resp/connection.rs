@@ -174,19 +174,23 @@ impl RespConnection {
     }
 
     async fn start(&mut self, command: DataCommand, backend: Backend, size: usize) {
-        let runs_alone = backend.login.is_ordered
-            || backend.database.kind == BucketKind::Register
-            || matches!(command, DataCommand::Keyspace(_));
-        if runs_alone {
+        let is_ordered = backend.login.is_ordered || backend.database.kind == BucketKind::Register;
+        if matches!(command, DataCommand::Keyspace(_)) {
             self.run_alone(command, backend, size).await;
+        } else if is_ordered && !self.transport.is_adjacent_write(&command, &backend, size) {
+            self.start_after_all(command, backend, size).await;
         } else {
             self.transport.start(command, backend, size).await;
         }
     }
 
-    async fn run_alone(&mut self, command: DataCommand, backend: Backend, size: usize) {
+    async fn start_after_all(&mut self, command: DataCommand, backend: Backend, size: usize) {
         self.transport.drain().await;
         self.transport.start(command, Backend { deadline: self.transport.deadline(), ..backend }, size).await;
+    }
+
+    async fn run_alone(&mut self, command: DataCommand, backend: Backend, size: usize) {
+        self.start_after_all(command, backend, size).await;
         self.transport.drain().await;
     }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_client::admin::{BucketKind, BucketSettings};
-use chinwag_client::typed::Expiry;
 use chinwag_client::{Client, RequestError};
 use chinwag_protocol::features::BucketFeature;
 use parking_lot::Mutex;
@@ -27,8 +26,6 @@ pub(super) struct Database {
     pub(super) bucket: String,
     pub(super) kind: BucketKind,
     pub(super) has_loose_conditions: bool,
-    /// The expiry of a write that sets none.
-    pub(super) default_expiry: Expiry,
 }
 
 impl Database {
@@ -126,7 +123,6 @@ impl DatabaseCache {
                 bucket: bucket.name,
                 kind: bucket.kind?,
                 has_loose_conditions: bucket.loose_conditions == Some(true),
-                default_expiry: bucket.ttl.filter(|ttl| !ttl.is_zero()).map_or(Expiry::Never, Expiry::After),
             });
             Some((database.number, CachedDatabase { database, expires_at }))
         });

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
 use chinwag_client::{Client, Consistency, ErrorCode, Guarantees, RequestError, SessionToken};
 use chinwag_protocol::auth::{AccessLevel, AnnouncedChange, Announcement, Permission, Principal};
-use chinwag_protocol::wire::Request;
+use chinwag_protocol::wire::KeysRequest;
 use parking_lot::Mutex;
 
 use super::databases::Database;
@@ -112,7 +112,7 @@ impl Login {
     /// Records in this process's audit log that the client is about to change all keys of `database`.
     pub(super) fn announce(&self, change: AnnouncedChange, database: &Database) -> Result<(), RequestError> {
         let announcement = Announcement { change, bucket: database.bucket.clone(), prefix: Bytes::new() };
-        Ok(self.principal.authorize(&Request::Announce(announcement.into()))?)
+        Ok(self.principal.authorize(&KeysRequest::Announce(announcement.into()).into())?)
     }
 }
 

@@ -66,6 +66,12 @@ impl Pipeline {
         self.commands.is_empty()
     }
 
+    /// Returns true if `command`, which occupies `size` bytes, is a write that can be combined with others, and all commands in
+    /// flight are on its key. Such a command passes no other.
+    pub(super) fn is_adjacent_write(&self, command: &DataCommand, backend: &Backend, size: usize) -> bool {
+        combinable_operation(command, backend, size).is_some() && self.latest.keys().eq(&command.keys())
+    }
+
     /// Appends a reply that needs no request to the cluster.
     pub(super) fn push_reply(&mut self, reply: Reply, memory: MemoryCharge) {
         self.commands.push(Box::pin(ready(FinishedCommand {
@@ -113,6 +119,10 @@ impl Pipeline {
             let result = match (series, command) {
                 (Some(series), DataCommand::Key(key, _, format)) => {
                     format(Box::pin(series.next_result(&backend, key)).await).map(|reply| (reply, 0))
+                }
+                (Some(series), DataCommand::Keys(_, format)) => {
+                    let result = Box::pin(series.next_result(&backend, keys[0].clone())).await;
+                    result.and_then(|reply| format(vec![reply])).map(|reply| (reply, 0))
                 }
                 (_, command) => execute(&backend, command, &mut memory).await,
             };

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chinwag_client::admin::{BucketKind, BucketSettings};
+use chinwag_client::typed::{TypedReply, TypedValue};
 use chinwag_client::{Client, Consistency};
 use chinwag_protocol::auth::{Authorizer, PolicyChange};
 use chinwag_protocol::wire::{
-    ErrorResponse, GetResponse, Mutation, PutRequest, PutResponse, Request, RequestHandler, Response,
-    WireSibling,
+    BucketRequest, ErrorResponse, GetResponse, KeyRequest, NodeRequest, PutResponse, ReadRequest, Request,
+    RequestHandler, Response, WriteRequest,
 };
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
@@ -40,41 +41,46 @@ struct FakeNode {
 impl RequestHandler for FakeNode {
     fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
         let (mut sender, receiver) = oneshot::channel();
-        let bucket =
-            |db, kind| BucketSettings { db: Some(db), kind: Some(kind), ..BucketSettings::default() };
+        let bucket = |db, kind| BucketSettings {
+            name: BucketKind::to_string(&kind),
+            db: Some(db),
+            kind: Some(kind),
+            ..BucketSettings::default()
+        };
         let response = match &request {
-            Request::Buckets => {
+            Request::Bucket(BucketRequest::Buckets) => {
                 sender
                     .send(Response::Buckets(vec![bucket(0, BucketKind::Lww), bucket(1, BucketKind::Typed)]))
                     .unwrap();
                 return receiver;
             }
-            Request::ReportRefusals(_) => {
-                sender.send(Response::RefusalsReported).unwrap();
+            Request::Node(NodeRequest::ReportRefusals(_)) => {
+                sender.send(Response::Done).unwrap();
                 return receiver;
             }
-            Request::Put(PutRequest { key, mutation: Mutation::Put { .. }, .. }) if key == "down" => {
+            Request::Key(KeyRequest::Write(WriteRequest { key, bucket: Some(bucket), .. }))
+                if bucket == "lww" && key == "down" =>
+            {
                 Some(Response::Error(ErrorResponse::unavailable("down")))
             }
-            Request::Put(PutRequest { key, mutation: Mutation::Put { .. }, .. }) if key != "never" => {
-                Some(Response::Put(PutResponse {
-                    sibling_count: None,
-                    timestamp: None,
-                    context: Bytes::new(),
-                    dot: (1, 1),
-                    replicas: Vec::new(),
-                    session: key.clone(),
-                    replies: Vec::new(),
+            Request::Key(KeyRequest::Write(WriteRequest {
+                key, bucket: Some(bucket), operations, ..
+            })) if bucket == "lww" && key != "never" => Some(Response::Put(PutResponse {
+                sibling_count: None,
+                timestamp: None,
+                context: Bytes::new(),
+                dot: (1, 1),
+                replicas: Vec::new(),
+                session: key.clone(),
+                replies: vec![Ok(TypedReply::Integer(1)); operations.len()],
+            })),
+            Request::Key(KeyRequest::Read(ReadRequest { key, .. })) if key != "never" => {
+                let value = TypedValue::String(Bytes::from_static(&[0; 1 << 20]));
+                Some(Response::Get(GetResponse {
+                    replies: vec![Ok(TypedReply::Value(Some(value), None))],
+                    ..GetResponse::default()
                 }))
             }
-            Request::Get { key, .. } if key != "never" => Some(Response::Get(GetResponse {
-                siblings: vec![WireSibling {
-                    dot: (1, 1),
-                    written_at_ms: 0,
-                    value: Bytes::from_static(&[0; 1 << 20]),
-                }],
-                ..GetResponse::default()
-            })),
             _ => None,
         };
         self.requests.lock().push(request);
@@ -188,7 +194,7 @@ async fn long_pipelines_are_throttled_but_do_not_time_out() {
     let mut connection = TestConnection::open(false);
     let distinct: String = (0..=PIPELINE_MAX).map(|key| format!("SET {key} 1;")).collect();
     assert_eq!(connection.expect(&distinct, &"+OK ".repeat(PIPELINE_MAX + 1)).await, 2 * LATENCY);
-    assert_eq!(connection.expect(&"SET a 1;".repeat(200), &"+OK ".repeat(200)).await, 200 * LATENCY);
+    assert_eq!(connection.expect(&"MSET a 1 b 1;".repeat(200), &"+OK ".repeat(200)).await, 200 * LATENCY);
     // The replies exceed the socket's buffer before the client begins to read.
     connection.expect(&"PING;".repeat(10_000), &"+PONG ".repeat(10_000)).await;
 }
@@ -237,7 +243,10 @@ async fn outage_gets_replies_by_the_deadline_and_no_write_is_repeated() {
     let elapsed =
         connection.expect("SELECT 1; INCR a; INCR a; GET never;", "+OK -UNKNOWN -TRYAGAIN -TRYAGAIN").await;
     assert_eq!(elapsed, COMMAND_TIMEOUT);
-    assert_matches!(connection.node.requests.lock()[..], [Request::Put(_), Request::Get { .. }]);
+    assert_matches!(
+        connection.node.requests.lock()[..],
+        [Request::Key(KeyRequest::Write(_)), Request::Key(KeyRequest::Read(ReadRequest { .. }))]
+    );
     connection.expect("SELECT 0; MSET down 1; MSET down 1 a 1;", "+OK -TRYAGAIN -UNKNOWN").await;
 }
 
@@ -269,7 +278,8 @@ async fn user_name_selects_the_level_and_the_session() {
     connection
         .expect("AUTH all+causal x; SET a 1; AUTH one+strict+causal x; SET b 1;", &"+OK ".repeat(4))
         .await;
-    let Some(Request::Put(PutRequest { options, session, .. })) = connection.node.requests.lock().pop()
+    let Some(Request::Key(KeyRequest::Write(WriteRequest { options, session, .. }))) =
+        connection.node.requests.lock().pop()
     else {
         panic!()
     };

@@ -160,6 +160,11 @@ impl RespTransport {
         self.wait_for_capacity().await;
     }
 
+    /// See [`Pipeline::is_adjacent_write`].
+    pub(super) fn is_adjacent_write(&self, command: &DataCommand, backend: &Backend, size: usize) -> bool {
+        self.pipeline.is_adjacent_write(command, backend, size)
+    }
+
     pub(super) fn charge(&self, bytes: usize) -> MemoryCharge {
         self.memory.charge(bytes)
     }

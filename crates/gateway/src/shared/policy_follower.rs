@@ -122,7 +122,7 @@ mod tests {
 
     use chinwag_client::OperationId;
     use chinwag_protocol::auth::{AccessResponse, CredentialSettings, PolicyChange};
-    use chinwag_protocol::wire::{Request, RequestHandler, Response};
+    use chinwag_protocol::wire::{Request, RequestHandler, Response, RoutingRequest};
     use tokio::sync::oneshot;
 
     use super::*;
@@ -138,7 +138,7 @@ mod tests {
             let (mut sender, receiver) = oneshot::channel();
             if self.is_silent.load(Ordering::Relaxed) {
                 tokio::spawn(async move { sender.closed().await });
-            } else if request == Request::FirstId {
+            } else if request == RoutingRequest::FirstId.into() {
                 sender.send(Response::FirstId(OperationId { created_at_us: 7_000_000, client: 1 })).unwrap();
             } else {
                 let (cluster, policy) = self.cluster_and_policy.lock().clone();

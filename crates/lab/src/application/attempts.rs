@@ -12,9 +12,8 @@ use chinwag_client::typed::{Expiry, TypedReply};
 use chinwag_client::{Consistency, RequestError};
 use chinwag_history::history::{Operation, OperationOutcome, RecordedDot};
 use chinwag_node::{Bucket, buckets};
-use chinwag_protocol::codec;
-use chinwag_protocol::register::{RegisterOperation, RegisterOutcome, RegisterRequest, RegisterUpdate};
-use chinwag_protocol::wire::{Mutation, PutRequest, Request, Response};
+use chinwag_protocol::register::RegisterOutcome;
+use chinwag_protocol::wire::{KeyRequest, PlainWrite, Request, Response, WriteBasis, WriteIdentity};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
@@ -69,63 +68,50 @@ impl AttemptLog {
         self.buckets.extend(buckets.iter().map(|bucket| (bucket.name.clone(), bucket.clone())));
     }
 
+    pub(super) fn is_for_register(&self, request: &KeyRequest) -> bool {
+        self.bucket_of(request).is_some_and(|bucket| bucket.kind.has_registers())
+    }
+
+    fn bucket_of(&self, request: &KeyRequest) -> Option<&Bucket> {
+        self.buckets.get(request.target().0.unwrap_or(buckets::DEFAULT))
+    }
+
     /// Logs a request that has reached `node`. Returns its index, or `None` unless it reads or writes one key.
     pub(super) fn begin(&mut self, id: AttemptId, node: &str, request: &Request) -> Option<usize> {
-        let (bucket, key, level) = match request {
-            Request::Get { bucket, key, options, .. }
-            | Request::Put(PutRequest { bucket, key, options, .. }) => (bucket, key, options.consistency),
-            Request::Register(RegisterRequest { bucket, key, .. }) => (bucket, key, Consistency::Quorum),
-            _ => return None,
-        };
-        let bucket = self.buckets.get(bucket.as_deref().unwrap_or(buckets::DEFAULT))?;
-        let write = |value: &Option<Bytes>| {
-            value.as_ref().map_or(KeyOperation::Delete, |value| KeyOperation::Put {
-                value: shortened(utf8(value)),
-                is_blind: false,
-                ttl: None,
-            })
-        };
-        // The checker has no model of a key that expires, or of several operations in one write.
+        let Request::Key(request) = request else { return None };
+        let (bucket, (_, key)) = (self.bucket_of(request)?, request.target());
+        // The checker has no model of a key that expires, of a list on a register, or of several operations in one write.
         let mut has_model = bucket.ttl.is_none();
-        let (operation, idempotency_key, sent_context) = match request {
-            Request::Put(PutRequest {
-                mutation: Mutation::Put { value, context, expiry, idempotency_key },
-                ..
-            }) => {
-                has_model &= matches!(expiry, None | Some(Expiry::Never));
-                (write(value), *idempotency_key, context.clone())
+        let (options, operation, idempotency_key, sent_context) = match request {
+            KeyRequest::Read(read) => (read.options, KeyOperation::Get, None, None),
+            KeyRequest::Write(write) => {
+                let plain =
+                    write.as_plain_write().filter(|_| !(write.wants_replies && bucket.kind.is_typed()));
+                let operation = if let Some(PlainWrite { value, expiry }) = plain {
+                    has_model &= matches!(expiry, None | Some(Expiry::Never));
+                    value.map_or(KeyOperation::Delete, |value| KeyOperation::Put {
+                        value: shortened(utf8(value)),
+                        is_blind: false,
+                        ttl: None,
+                    })
+                } else {
+                    has_model &= bucket.kind.is_typed() && write.operations.len() == 1;
+                    KeyOperation::Typed(write.operations.first()?.clone())
+                };
+                let idempotency_key = write.identity.and_then(|identity| match identity {
+                    WriteIdentity::IdempotencyKey(key) => Some(key),
+                    WriteIdentity::KeyedOperation(id) => Some(id.client),
+                    WriteIdentity::Operation { .. } => None,
+                });
+                let context = match &write.basis {
+                    Some(WriteBasis::Context(context)) => Some(context.clone()),
+                    Some(WriteBasis::Condition(_)) | None => None,
+                };
+                (write.options, operation, idempotency_key, context)
             }
-            Request::Put(PutRequest { mutation: Mutation::Apply(operations), .. }) => {
-                has_model &= operations.len() == 1;
-                (KeyOperation::Typed(operations.first()?.clone()), None, None)
-            }
-            Request::Register(RegisterRequest {
-                operation: RegisterOperation::RegisterUpdate(change),
-                expiry,
-                ..
-            }) => {
-                has_model &= *expiry == Expiry::Never;
-                (
-                    write(&change.value),
-                    (change.acked_before_us == RegisterUpdate::KEYED).then_some(change.id.client),
-                    None,
-                )
-            }
-            Request::Register(RegisterRequest { operation: RegisterOperation::Apply(list), .. }) => {
-                has_model = false;
-                let first = codec::decode::<Vec<_>>(&list.operations).ok()?.into_iter().next()?;
-                (
-                    KeyOperation::Typed(first),
-                    (list.acked_before_us == RegisterUpdate::KEYED).then_some(list.id.client),
-                    None,
-                )
-            }
-            Request::Get { .. }
-            | Request::Register(RegisterRequest { operation: RegisterOperation::Read, .. }) => {
-                (KeyOperation::Get, None, None)
-            }
-            _ => return None,
+            KeyRequest::Resolve { .. } => return None,
         };
+        let level = if bucket.kind.has_registers() { Consistency::Quorum } else { options.consistency };
         let key = format!("{}/{}", bucket.name, key.escape_ascii());
         let mut record = new_record("", node, level, &key, &operation, bucket.kind);
         record.model = record.model.filter(|_| has_model);

@@ -12,7 +12,6 @@ use chinwag_sim::Testbed;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::front_end::FrontEnd;
 use super::{Bridge, Pipes, failed};
 use crate::dev::DevError;
 use crate::failure::Failure;
@@ -45,7 +44,7 @@ pub(super) async fn simulate(spec: &ExperimentSpec, seed: u64, mut pipes: Pipes<
         let mut process = Process::new(name, &node);
         process.killed = killed.clone();
         process.pause(paused_until.map(|until| until - Instant::now()).unwrap_or_default());
-        Some(FrontEnd::new(&node, Arc::new(process), bridge.log.clone()))
+        Some(bridge.front_end(&node, Arc::new(process)))
     };
     let mut on_step = |step: &ScenarioStep| match step.action() {
         ScenarioAction::Crash { node, .. } => {

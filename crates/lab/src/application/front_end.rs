@@ -8,7 +8,7 @@ use chinwag_gateway::{GatewayListener, GatewaySettings, Protocol};
 use chinwag_node::Node;
 use chinwag_protocol::auth::Authorizer;
 use chinwag_protocol::stall::StallDetector;
-use chinwag_protocol::wire::{Request, RequestHandler, Response};
+use chinwag_protocol::wire::{KeyRequest, Request, RequestHandler, Response};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::oneshot;
@@ -22,22 +22,39 @@ pub(super) struct FrontEnd {
     process: Arc<Process>,
     authorizer: Authorizer,
     stall_detector: Arc<StallDetector>,
+    register_client: Client,
     log: Arc<Mutex<AttemptLog>>,
 }
 
 impl FrontEnd {
-    pub(super) fn new(node: &Node, process: Arc<Process>, log: Arc<Mutex<AttemptLog>>) -> Self {
-        Self { process, authorizer: node.authorizer(), stall_detector: node.stall_detector(), log }
+    pub(super) fn new(
+        node: &Node,
+        process: Arc<Process>,
+        register_client: Client,
+        log: Arc<Mutex<AttemptLog>>,
+    ) -> Self {
+        Self {
+            process,
+            authorizer: node.authorizer(),
+            stall_detector: node.stall_detector(),
+            register_client,
+            log,
+        }
     }
 
     /// Returns the response to an HTTP/1.0 request, which is empty if the node is killed meanwhile. Returns `None` if
     /// the node was killed before.
     pub(super) async fn exchange(self, attempt: AttemptId, request: &[u8]) -> Option<Vec<u8>> {
-        let Self { process, authorizer, stall_detector, log } = self;
+        let Self { process, authorizer, stall_detector, register_client, log } = self;
         if process.killed.is_cancelled() {
             return None;
         }
-        let client = Client::in_process(Arc::new(Recorder { attempt, process: process.clone(), log }));
+        let client = Client::in_process(Arc::new(Recorder {
+            attempt,
+            process: process.clone(),
+            register_client,
+            log,
+        }));
         let gateway = GatewayListener::bind(&[], None).expect("no port is bound").serve(GatewaySettings {
             is_embedded: true,
             stall_detector: Some(stall_detector),
@@ -57,29 +74,44 @@ impl FrontEnd {
     }
 }
 
-/// Passes a gateway's requests to its node, and logs them with their responses.
+/// Passes a gateway's requests to its node, or to the replicas of a register, and logs them with their responses.
 #[derive(Debug)]
 struct Recorder {
     attempt: AttemptId,
     process: Arc<Process>,
+    register_client: Client,
     log: Arc<Mutex<AttemptLog>>,
+}
+
+impl Recorder {
+    async fn respond(&self, request: Request) -> Option<Response> {
+        match request {
+            Request::Key(request) if self.log.lock().is_for_register(&request) => {
+                self.process.killed.run_until_cancelled(self.register_client.relay(request)).await
+            }
+            request => self.process.handler.clone().handle_request(request).await.ok(),
+        }
+    }
 }
 
 impl RequestHandler for Recorder {
     fn handle_request(self: Arc<Self>, mut request: Request) -> oneshot::Receiver<Response> {
-        if let Request::Get { include_metadata, .. } = &mut request {
-            *include_metadata = true;
+        if let Request::Key(KeyRequest::Read(read)) = &mut request {
+            read.include_metadata = true;
         }
         let index = self.log.lock().begin(self.attempt, &self.process.name, &request);
-        let response = self.process.handler.clone().handle_request(request);
-        let Some(index) = index else { return response };
         let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
-            if let Ok(response) = response.await {
+            let Some(response) = self.respond(request).await else { return };
+            if let Some(index) = index {
                 self.log.lock().finish(index, &response);
-                sender.send(response).ok();
             }
+            sender.send(response).ok();
         });
         receiver
+    }
+
+    fn ordering_time_ms(&self) -> Option<u64> {
+        self.process.handler.ordering_time_ms()
     }
 }

@@ -12,7 +12,7 @@ use chinwag_node::storage::{KeyState, StoreKey};
 use chinwag_protocol::codec::decode;
 use chinwag_protocol::frame::Frame;
 use chinwag_protocol::typed::TypedOp;
-use chinwag_protocol::wire::{Mutation, Response};
+use chinwag_protocol::wire::Response;
 use quinn::Side;
 
 use super::MessageTopic::{self, AntiEntropy, Cluster, Data, Gossip};
@@ -69,10 +69,8 @@ fn replicated_write(request: &PeerRequest) -> Option<u64> {
 
 fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
     match request {
-        PeerRequest::Read { key, .. } | PeerRequest::SessionRead { key, .. } => {
-            (Data, format!("read {}", store_key(&key, names)))
-        }
-        PeerRequest::BoundedRead { read, .. } | PeerRequest::BoundedSessionRead { read, .. } => {
+        PeerRequest::Read { key, .. } => (Data, format!("read {}", store_key(&key, names))),
+        PeerRequest::BoundedRead { read, .. } => {
             (Data, format!("read {}, if recent enough", store_key(&read.key, names)))
         }
         PeerRequest::Write { key, state, hint_for, trace, .. } => {
@@ -92,12 +90,10 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         }
         PeerRequest::Coordinate(put, ..) => {
             let key = quote(&qualified(put.bucket.as_deref(), &utf8(&put.key)));
-            match put.mutation {
-                Mutation::Put { value: Some(new), .. } => {
-                    (Data, format!("forward: put {key} {}", value(&new)))
-                }
-                Mutation::Put { value: None, .. } => (Data, format!("forward: delete {key}")),
-                Mutation::Apply(_) | Mutation::PutSiblings { .. } => (Data, format!("forward: write {key}")),
+            match put.as_plain_write().filter(|_| !put.wants_replies).map(|write| write.value) {
+                Some(Some(new)) => (Data, format!("forward: put {key} {}", value(new))),
+                Some(None) => (Data, format!("forward: delete {key}")),
+                None => (Data, format!("forward: write {key}")),
             }
         }
         PeerRequest::Register { key, request, .. } => {
@@ -141,14 +137,11 @@ fn peer_request(request: PeerRequest, names: &Names) -> (MessageTopic, String) {
         | PeerRequest::StorageUsage
         | PeerRequest::Staleness
         | PeerRequest::RespReport
-        | PeerRequest::Reserved
         | PeerRequest::HotKeys(_)
         | PeerRequest::Sizes
         | PeerRequest::Sync
         | PeerRequest::Erase { .. }
-        | PeerRequest::Links
-        | PeerRequest::LastMeasuredLinks
-        | PeerRequest::Origin { .. }
+        | PeerRequest::Links(_)
         | PeerRequest::InitState
         | PeerRequest::LostReplicas
         | PeerRequest::Settings => (Cluster, "request the node's status".to_owned()),
@@ -173,7 +166,7 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         }
         PeerResponse::Stored | PeerResponse::HintsStored(_) => "stored".to_owned(),
         PeerResponse::Coordinated(Ok(_)) => "ok".to_owned(),
-        PeerResponse::Coordinated(Err(_)) | PeerResponse::Reserved => "error".to_owned(),
+        PeerResponse::Coordinated(Err(_)) => "error".to_owned(),
         PeerResponse::Failed(reason) => format!("error: {reason}"),
         PeerResponse::NoSpace(reason) => format!("error: {reason}"),
         PeerResponse::EpochMismatch => "rejected: the rings differ".to_owned(),
@@ -222,7 +215,6 @@ fn peer_response(response: PeerResponse, names: &Names) -> String {
         | PeerResponse::Synced(_)
         | PeerResponse::Erased(_)
         | PeerResponse::Links(_)
-        | PeerResponse::Origin(_)
         | PeerResponse::InitState(_)
         | PeerResponse::LostReplicas(_)
         | PeerResponse::ResponseDropped

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chinwag_node::Node;
-use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response};
+use chinwag_protocol::wire::{ErrorResponse, Request, RequestHandler, Response, RoutingRequest};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -93,8 +93,10 @@ impl ClientConnection {
 
 impl RequestHandler for ClientConnection {
     fn handle_request(self: Arc<Self>, request: Request) -> oneshot::Receiver<Response> {
-        // A long-lived client fetches its operation ids only once, so the lab does not show that request.
-        if request == Request::FirstId && !self.process.is_paused() {
+        // A long-lived client fetches its operation ids and its ring only once, so the lab does not show those requests.
+        let is_setup =
+            matches!(request, Request::Routing(RoutingRequest::FirstId | RoutingRequest::Ring { .. }));
+        if is_setup && !self.process.is_paused() {
             return self.process.handler.clone().handle_request(request);
         }
         let (sender, receiver) = oneshot::channel();

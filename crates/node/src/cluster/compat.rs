@@ -1,67 +1,16 @@
-//! Converts the messages that this node exchanges with nodes of earlier releases, and keeps those nodes
-//! out of a cluster that has a later version.
+//! Finds the releases of peers, and keeps a node of an earlier release out of a cluster that has a later version.
 
 use std::net::SocketAddr;
 
-use chinwag_consensus::{PaxosRequest, PaxosResponse};
 use chinwag_membership::NodeId;
 use chinwag_protocol::wire::ErrorResponse;
 use chinwag_protocol::{PeerCluster, protocol_level};
-use chinwag_topology::{Capability, ClusterVersion};
+use chinwag_topology::ClusterVersion;
 
+use super::Peers;
 use super::view::ClusterView;
-use super::wire::{PeerRequest, PeerResponse};
-use super::{CallKind, Peers, RpcError};
-use crate::reply::LeveledResponse;
-
-impl LeveledResponse for PeerResponse {
-    fn for_release(&self, requester: ClusterVersion) -> Option<Self> {
-        match self {
-            Self::ConfigurationSynced { member, report, configuration: Some(configuration) }
-                if configuration.version() > requester =>
-            {
-                Some(Self::ConfigurationSynced {
-                    member: *member,
-                    report: report.clone(),
-                    configuration: None,
-                })
-            }
-            Self::Voted(PaxosResponse::Promise(Some((_, accepted)))) if accepted.version() > requester => {
-                Some(Self::failed("the voter has accepted a later cluster version"))
-            }
-            Self::LostReplica(state) if !requester.supports(Capability::LostDirectories) => {
-                Some(Self::Incomplete(state.clone()))
-            }
-            _ => None,
-        }
-    }
-}
 
 impl Peers {
-    /// Fails if the node at `address` could not decode `request`.
-    pub(super) async fn check_level(
-        &self,
-        address: SocketAddr,
-        request: &PeerRequest,
-    ) -> Result<(), RpcError> {
-        let needed = match request {
-            PeerRequest::SyncConfiguration { configuration: Some(configuration), .. }
-            | PeerRequest::Vote { request: PaxosRequest::Accept(_, configuration), .. } => {
-                configuration.version()
-            }
-            PeerRequest::InitState => Capability::Init.since(),
-            PeerRequest::LostReplicas | PeerRequest::AcceptLostGroups(_) => {
-                Capability::LostDirectories.since()
-            }
-            _ => return Ok(()),
-        };
-        self.connections.open(address, CallKind::Introduction).await?;
-        if self.supported_version_at(address) >= Some(needed) {
-            return Ok(());
-        }
-        Err(RpcError::Rejected(format!("the node must be upgraded to release {needed}")))
-    }
-
     /// Fails if the peer that has opened `connection` is too old for this node's cluster.
     ///
     /// The check passes if this node has no decided configuration, because it may have lost its data directory and

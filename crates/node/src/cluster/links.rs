@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::{CallKind, Peers};
+use crate::transport::data::PeerStream;
 
 /// The pause between two background probes. Each takes the next member, and all links that have a problem.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -41,12 +42,12 @@ const FAILING: LinkStatus = LinkStatus { state: LinkState::Failing, round_trip_u
 /// The links from one node to the other members.
 pub(crate) type LinkReport = BTreeMap<NodeId, LinkStatus>;
 
-/// The source of a [`LinkReport`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LinkCheck {
+/// The source of the link states that a node reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum LinkCheck {
     /// Only a probe that begins after the request counts.
     Probe,
-    /// The last probe of each link counts. Its age is up to [`PROBE_INTERVAL`] times the number of members.
+    /// The last probe of each link counts. Its age is up to `PROBE_INTERVAL` times the number of members.
     LastMeasured,
 }
 
@@ -181,7 +182,7 @@ impl Peers {
 
     /// Returns `None` if the link is failing.
     async fn measure(&self, peer: NodeId, history: &mut LinkHistory, packets: u32) -> Option<LinkStatus> {
-        let (connection, caller) =
+        let PeerStream { connection, caller, .. } =
             self.connections.open(self.address(peer).ok()?, CallKind::Request).await.ok()?;
         let probe_loss = send_probe(&connection, &caller, packets).await?;
         let mut loss_percent = PacketCounts::of(&connection).loss_percent_since(history.packets);

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_merkle::{Cutoff, ReplicaGroup, RootHashes};
-use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
+use chinwag_protocol::wire::{ErrorResponse, PutResponse, WriteRequest};
 use chinwag_storage::{Actor, DotSet, ExpiredVersions};
 use chinwag_topology::EpochTag;
 
@@ -46,7 +46,7 @@ impl ReplicaRpc<'_> {
         self,
         node: NodeId,
         epoch_tag: EpochTag,
-        put: PutRequest,
+        put: WriteRequest,
     ) -> Result<Result<PutResponse, ErrorResponse>, RpcError> {
         match self.request_write(node, &PeerRequest::Coordinate(put, epoch_tag, self.peers.me)).await? {
             PeerResponse::Coordinated(outcome) => Ok(outcome),
@@ -126,10 +126,7 @@ impl ReplicaRpc<'_> {
         read: BoundedRead,
         dependencies: Option<DotSet>,
     ) -> Result<Option<BoundedState>, RpcError> {
-        let request = match dependencies {
-            Some(dependencies) => PeerRequest::BoundedSessionRead { epoch_tag, read, dependencies },
-            None => PeerRequest::BoundedRead { epoch_tag, read },
-        };
+        let request = PeerRequest::BoundedRead { epoch_tag, read, dependencies };
         match self.send_and_wait(node, &request).await? {
             PeerResponse::BoundedState(proven) => Ok(proven.map(|proven| *proven)),
             other => Err(RpcError::from_response(other)),

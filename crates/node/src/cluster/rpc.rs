@@ -96,7 +96,6 @@ impl RpcError {
             | PeerResponse::Stored
             | PeerResponse::HintsStored(_)
             | PeerResponse::Coordinated(_)
-            | PeerResponse::Reserved
             | PeerResponse::Membership(_)
             | PeerResponse::RootsCompared { .. }
             | PeerResponse::EarlierCutoff(_)
@@ -105,7 +104,6 @@ impl RpcError {
             | PeerResponse::BoundedState(_)
             | PeerResponse::ChangedClocks(_)
             | PeerResponse::Links(_)
-            | PeerResponse::Origin(_)
             | PeerResponse::HotKeys(_)
             | PeerResponse::Sizes(_)
             | PeerResponse::Synced(_)
@@ -263,11 +261,7 @@ impl Peers {
 
     /// Fetches the state of a peer's links.
     pub(crate) async fn links_of(&self, node: NodeId, check: LinkCheck) -> Result<LinkReport, RpcError> {
-        let request = match check {
-            LinkCheck::Probe => PeerRequest::Links,
-            LinkCheck::LastMeasured => PeerRequest::LastMeasuredLinks,
-        };
-        match self.send_and_wait(node, &request).await? {
+        match self.send_and_wait(node, &PeerRequest::Links(check)).await? {
             PeerResponse::Links(links) => Ok(links),
             other => Err(RpcError::from_response(other)),
         }
@@ -415,7 +409,6 @@ impl Peers {
         address: SocketAddr,
         request: &PeerRequest,
     ) -> Result<PeerResponse, RpcError> {
-        self.check_level(address, request).await?;
         self.rpcs_sent.increment();
         decode_response(&self.connections.call(address, kind, request).await?)
     }

@@ -8,7 +8,8 @@
 //! Reading order: the `chinwag-topology` crate (the rules), this module, `propose`, `init` (the creation of a
 //! cluster), `lifecycle` (startup and decommission), and `controller` (automatic joins and rebalancing). `acceptors`
 //! decides when this node may vote on registers, `rollback` detects a rolled-back data directory, and
-//! `lost_directory` a lost one. `other_clusters` keeps clusters with the same secret apart.
+//! `lost_directory` a lost one. `other_clusters` keeps clusters with the same secret apart, and `migration` holds back a node
+//! whose cluster comes from an old release.
 
 mod acceptors;
 mod controller;
@@ -16,6 +17,7 @@ mod dissemination;
 mod init;
 mod lifecycle;
 mod lost_directory;
+mod migration;
 pub(crate) mod other_clusters;
 mod persist;
 mod propose;
@@ -42,6 +44,7 @@ use futures_util::future::join_all;
 pub(crate) use lifecycle::run;
 pub(crate) use lost_directory::LOST_PARTITIONS_HINT;
 use lost_directory::LostDirectory;
+pub(crate) use migration::check_migrated;
 use other_clusters::OtherClusters;
 use parking_lot::Mutex;
 pub(crate) use persist::{check_buckets, persist_configuration};
@@ -75,6 +78,8 @@ pub(crate) struct NotServingError;
 pub(crate) struct Topology {
     /// Cancelled once this node has left or was removed, and holds no more data.
     pub(crate) decommissioned: CancellationToken,
+    /// Cancelled once the cluster needs no migration.
+    migrated: CancellationToken,
     /// Notified when the view changes, for the task that replicates the access policy.
     pub(super) policy_exchange_due: Notify,
     /// The peers with which configurations are decided. Their view holds the newest configuration.
@@ -120,8 +125,10 @@ impl Topology {
     ) -> Self {
         let me = peers.me;
         let is_confirmed = AtomicBool::new(voter_state.configuration.current_members().eq([me]));
-        Self {
+        let configuration = voter_state.configuration.clone();
+        let topology = Self {
             decommissioned: CancellationToken::new(),
+            migrated: CancellationToken::new(),
             policy_exchange_due: Notify::new(),
             voter_state: Mutex::new(voter_state),
             is_confirmed,
@@ -142,7 +149,9 @@ impl Topology {
             config,
             context,
             store,
-        }
+        };
+        topology.track_migration(&configuration);
+        topology
     }
 
     /// Wakes the lifecycle, state transfer, rollback detection and access policy tasks.
@@ -272,10 +281,6 @@ impl Topology {
     fn learn(&self, decided: &Arc<ClusterConfiguration>) -> Result<(), WriteError> {
         let mut voter_state = self.voter_state.lock();
         let Some(learned) = voter_state.after_learning(decided, self.me) else { return Ok(()) };
-        if let Err(error) = decided.check_version() {
-            self.context.fail(NodeFailure::Rejected { reason: error.to_string(), hint: error.hint() });
-            return Ok(());
-        }
         let before = voter_state.configuration.clone();
         let version = decided.id();
         let is_first = version.cluster_id() != before.id().cluster_id();
@@ -298,6 +303,7 @@ impl Topology {
             self.name_cluster_in_handshakes();
         }
         self.disseminate();
+        self.track_migration(decided);
         log_changes(&before, decided);
         Ok(())
     }
@@ -353,6 +359,7 @@ impl Topology {
                     );
                 }
                 let supported_version = self.peers.supported_version_at(address)?;
+                self.reject_rolling_migration(node, supported_version);
                 return Some((node, NodeReport { supported_version, ..*report }));
             }
             self.store.barrier().await.ok()?;

@@ -19,6 +19,7 @@ use chinwag_topology::{ClusterConfiguration, EpochTag, Placement, Quorum, Quorum
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::topology::check_migrated;
 use crate::buckets::{Buckets, bucket_id};
 use crate::key_location::KeyLocation;
 
@@ -215,6 +216,7 @@ impl ClusterView {
     /// any.
     pub(crate) fn buckets(&self) -> Result<&Buckets, ErrorResponse> {
         self.check_has_cluster()?;
+        check_migrated(&self.configuration)?;
         Ok(&self.buckets)
     }
 
@@ -258,7 +260,7 @@ impl ClusterView {
         let agree =
             self.epoch_tag(group) == epoch_tag && primary.is_none_or(|node| self.is_primary(group, node));
         without_rule!(CheckEpochTag, return Some(group));
-        agree.then_some(group)
+        (agree && !self.configuration.needs_migration()).then_some(group)
     }
 
     /// Returns the nodes that are in the configuration or may join it. Nodes that are neither in the

@@ -17,7 +17,7 @@ use chinwag_protocol::frame::EnqueueError;
 use chinwag_protocol::hot_keys::HotKeyReport;
 use chinwag_protocol::listing::{ChangeLogSegment, KeySelector, WireChangeLogOffset};
 use chinwag_protocol::staleness::StaleReads;
-use chinwag_protocol::wire::{ErrorResponse, PutRequest, PutResponse};
+use chinwag_protocol::wire::{ErrorResponse, PutResponse, WriteRequest};
 use chinwag_storage::{
     Actor, BucketId, Dependencies, Dot, DotSet, ExpiredVersions, HlcTimestamp, IndexPage, KeyState,
     PartitionPage, RegisterKey, RegisterPage, ReplicaClocks, StateDelta, StoreKey, StoredSizes,
@@ -28,6 +28,7 @@ use chinwag_topology::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use super::links::LinkCheck;
 pub use crate::cluster_time::TimeResponse;
 
 /// A request from one node to another. A request with an epoch tag is served only if the receiver has the
@@ -35,13 +36,15 @@ pub use crate::cluster_time::TimeResponse;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum PeerRequest {
     /// Reads a key's state, including any hints held for other nodes. `known_hash` is the entry hash of the
-    /// coordinator's own record. `trace` is the trace id of the client request, if it is traced.
+    /// coordinator's own record. `trace` is the trace id of the client request, if it is traced. In a session, the
+    /// response has only a part of the replica clock: `dependencies`, and the dependencies of the key's siblings.
     Read {
         key: StoreKey,
         epoch_tag: EpochTag,
         options: ReadOptions,
         known_hash: Option<EntryHash>,
         trace: Option<u64>,
+        dependencies: Option<DotSet>,
     },
     /// Merges `state` into the replica. With `hint_for`, the receiver stores it as a hint until that primary
     /// is back. `trace` is the trace id of the client request, if it is traced.
@@ -54,7 +57,7 @@ pub enum PeerRequest {
     },
     /// Asks a replica of the key to coordinate a put on behalf of the sender. The timeout is reduced to the
     /// remaining time. The id is the sender's.
-    Coordinate(PutRequest, EpochTag, NodeId),
+    Coordinate(WriteRequest, EpochTag, NodeId),
     /// One push/pull of the membership protocol.
     Membership(Bytes),
     /// Compares Merkle roots. For the replica groups that are equal, each side also learns which dots the
@@ -97,8 +100,6 @@ pub enum PeerRequest {
     Staleness,
     /// Runs `scan` on a bucket. The receiver checks that it is `member`.
     Scan { member: NodeId, epoch_tag: EpochTag, bucket: String, scan: ScanRequest },
-    /// Keeps the position of a variant that no supported release sends.
-    Reserved,
     /// A write to a primary that omits the siblings which the primary should already have.
     WriteDelta { key: StoreKey, epoch_tag: EpochTag, delta: Box<StateDelta>, trace: Option<u64> },
     /// Requests the node's [settings](NodeSettings).
@@ -114,30 +115,14 @@ pub enum PeerRequest {
     Acknowledgements(Vec<MissedWrites>),
     /// Merges the states of keys of one replica group, which the sender has stored as hints, or is importing.
     DeliverHints { epoch_tag: EpochTag, hints: Vec<(StoreKey, Arc<KeyState>)> },
-    /// Reads a key's state if the replica can prove a bound on its staleness.
-    BoundedRead { epoch_tag: EpochTag, read: BoundedRead },
+    /// Reads a key's state if the replica can prove a bound on its staleness. `dependencies` is as in `Read`.
+    BoundedRead { epoch_tag: EpochTag, read: BoundedRead, dependencies: Option<DotSet> },
     /// Requests the replica clocks that have changed.
     ChangedClocks(ClockRequest),
     /// Requests the state of the peer's links.
-    Links,
-    /// A request of release 0.5 or earlier, which this release rejects.
-    Origin { from: NodeId },
-    /// Like `Links`, but without new probes.
-    LastMeasuredLinks,
+    Links(LinkCheck),
     /// Announces that these watched keys have changed since the receiver read the sender's change log.
     WatchedKeysChanged(BucketId, Vec<KeySelector>),
-    /// Like `Read`, for a session. Of the replica clock, the response has only `dependencies`, and the dependencies of
-    /// the key's siblings.
-    SessionRead {
-        key: StoreKey,
-        epoch_tag: EpochTag,
-        options: ReadOptions,
-        known_hash: Option<EntryHash>,
-        trace: Option<u64>,
-        dependencies: DotSet,
-    },
-    /// Like `BoundedRead`, with the `dependencies` of a `SessionRead`.
-    BoundedSessionRead { epoch_tag: EpochTag, read: BoundedRead, dependencies: DotSet },
     /// Requests the most costly keys that the peer has coordinated, in one bucket or in all.
     HotKeys(Option<String>),
     /// Requests the sizes of the peer's buckets, and its free disk space.
@@ -169,9 +154,7 @@ impl PeerRequest {
         matches!(
             self,
             Self::Read { .. }
-                | Self::SessionRead { .. }
                 | Self::BoundedRead { .. }
-                | Self::BoundedSessionRead { .. }
                 | Self::Write { .. }
                 | Self::WriteDelta { .. }
                 | Self::Coordinate(..)
@@ -382,8 +365,6 @@ pub enum PeerResponse {
     /// The request succeeded. A write is now as durable as the node is configured to make it. This also
     /// confirms that the node accepts writes again, and acknowledges requests that return no data.
     Stored,
-    /// Keeps the position of a variant that only release 0.2 used. No node sends this variant.
-    Reserved,
     /// The response to a membership push/pull.
     Membership(Bytes),
     /// The result of a root comparison. `unknown` lists the replica groups for which the node cannot compute
@@ -458,8 +439,6 @@ pub enum PeerResponse {
     Coordinated(Result<PutResponse, ErrorResponse>),
     /// The state of the links to the other members.
     Links(BTreeMap<NodeId, LinkStatus>),
-    /// Keeps the position of the response to `Origin`. No node of this release sends this variant.
-    Origin(ClusterOrigin),
     /// The request was executed, but its response was dropped, because too many large responses are waiting to be sent.
     ResponseDropped,
     /// The response to `HotKeys`.
@@ -472,13 +451,6 @@ pub enum PeerResponse {
     LostReplica(Arc<KeyState>),
     /// The response to `Sync`: the time since the node started, or `None` if the node syncs every write.
     Synced(Option<Duration>),
-}
-
-/// The contents of [`PeerResponse::Origin`].
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct ClusterOrigin {
-    established_ms: u64,
-    has_namesake: bool,
 }
 
 /// The response to [`PeerRequest::InitState`].

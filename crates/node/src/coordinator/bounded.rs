@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use chinwag_membership::NodeId;
 use chinwag_protocol::staleness::{MaxStaleness, Staleness};
-use chinwag_protocol::wire::{Consistency, ErrorResponse, GetResponse, RequestOptions};
+use chinwag_protocol::wire::{Consistency, ErrorResponse, GetResponse, ReadRequest, RequestOptions};
 use chinwag_safety::without_rule;
 use chinwag_storage::DotSet;
 use tokio::time::{Instant, timeout_at};
 
+use super::Coordinator;
 use super::get::FoundState;
 use super::outcomes::Responder;
 use super::session::SessionRead;
-use super::{ClientGet, Coordinator};
 use crate::buckets::Bucket;
 use crate::cluster::view::ClusterView;
 use crate::cluster::wire::{BoundedRead, BoundedState};
@@ -29,31 +29,32 @@ pub(super) struct BoundedGet {
     pub(super) responder: Responder,
 }
 
-impl ClientGet {
-    /// Returns the maximum staleness of this get in `bucket`, if it has one. Fails if the get asks for a
-    /// maximum staleness that cannot apply, or that would not cover a write with the get's own options.
-    pub(super) fn max_staleness_in(&self, bucket: &Bucket) -> Result<Option<Duration>, ErrorResponse> {
-        // A node without hinted handoff is no exception, because its peers may still coordinate sloppy writes.
-        let covers_writes = bucket.read_policy.max_staleness.is_some()
-            || self.options.strict
-            || self.options.consistency == Consistency::All;
-        match self.max_staleness {
-            MaxStaleness::Bound(_) if bucket.kind.has_registers() => Err(ErrorResponse::invalid(format!(
-                "bucket {:?} is a register bucket, whose reads are linearizable and have no maximum staleness",
-                bucket.name
-            ))
-            .with_hint("omit the maximum staleness, or use a bucket of another kind")),
-            MaxStaleness::Bound(_) if self.local => {
-                Err(ErrorResponse::invalid("a local read contacts no other node, and so cannot bound its staleness")
-                    .with_hint("ask for either a local read or a maximum staleness"))
-            }
-            MaxStaleness::Bound(_) if !covers_writes => Err(sloppy_writes_error(&bucket.name)),
-            MaxStaleness::Bound(bound) => Ok(Some(bound)),
-            MaxStaleness::BucketDefault if !self.local && !self.options.strict => {
-                Ok(bucket.read_policy.max_staleness)
-            }
-            MaxStaleness::BucketDefault | MaxStaleness::Off => Ok(None),
+/// Returns the maximum staleness of `get` in `bucket`, if it has one. Fails if the get asks for a
+/// maximum staleness that cannot apply, or that would not cover a write with the get's own options.
+pub(super) fn max_staleness_of(
+    get: &ReadRequest,
+    bucket: &Bucket,
+) -> Result<Option<Duration>, ErrorResponse> {
+    // A node without hinted handoff is no exception, because its peers may still coordinate sloppy writes.
+    let covers_writes = bucket.read_policy.max_staleness.is_some()
+        || get.options.strict
+        || get.options.consistency == Consistency::All;
+    match get.max_staleness {
+        MaxStaleness::Bound(_) if bucket.kind.has_registers() => Err(ErrorResponse::invalid(format!(
+            "bucket {:?} is a register bucket, whose reads are linearizable and have no maximum staleness",
+            bucket.name
+        ))
+        .with_hint("omit the maximum staleness, or use a bucket of another kind")),
+        MaxStaleness::Bound(_) if get.local => Err(ErrorResponse::invalid(
+            "a local read contacts no other node, and so cannot bound its staleness",
+        )
+        .with_hint("ask for either a local read or a maximum staleness")),
+        MaxStaleness::Bound(_) if !covers_writes => Err(sloppy_writes_error(&bucket.name)),
+        MaxStaleness::Bound(bound) => Ok(Some(bound)),
+        MaxStaleness::BucketDefault if !get.local && !get.options.strict => {
+            Ok(bucket.read_policy.max_staleness)
         }
+        MaxStaleness::BucketDefault | MaxStaleness::Off => Ok(None),
     }
 }
 

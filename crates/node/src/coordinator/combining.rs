@@ -10,7 +10,7 @@ use std::iter::once;
 use std::sync::Arc;
 
 use chinwag_protocol::typed::TypedOp;
-use chinwag_protocol::wire::{ErrorResponse, Mutation, PutResponse, RequestOptions};
+use chinwag_protocol::wire::{ErrorResponse, PlainWrite, PutResponse, RequestOptions, WriteRequest};
 use chinwag_storage::{KeyState, StoreKey};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -72,8 +72,8 @@ struct GroupInFlight {
 impl BusyKeys {
     /// Returns true if `put` can write a large state, or would otherwise pass an earlier write of its key.
     pub(super) fn must_track(&self, put: &ValidatedPut) -> bool {
-        let Mutation::Put { value, .. } = &put.request.mutation else { return true };
-        value.as_ref().is_some_and(|value| value.len() >= LARGE_VALUE_BYTES)
+        let Some(PlainWrite { value, .. }) = put.request.as_plain_write() else { return true };
+        value.is_some_and(|value| value.len() >= LARGE_VALUE_BYTES)
             || self.0.lock().contains_key(&put.location.key)
     }
 
@@ -162,7 +162,7 @@ impl WaitingRequest for WaitingPut {
 
     /// Returns the number of members and fields. An operation without any counts as one.
     fn size(&self) -> usize {
-        operations(&self.put).iter().map(|operation| operation.name_count().max(1)).sum()
+        self.put.request.operations.iter().map(|operation| operation.name_count().max(1)).sum()
     }
 
     fn deadline(&self) -> Deadline {
@@ -170,18 +170,25 @@ impl WaitingRequest for WaitingPut {
     }
 
     fn is_like(&self, other: &Self) -> bool {
-        let kind = |Self { put, responder }: &Self| {
-            (put.request.options.consistency, put.request.options.strict, responder.forwarder())
+        let kind = |Self { put: ValidatedPut { request, .. }, responder }: &Self| {
+            (
+                request.options.consistency,
+                request.options.strict,
+                request.wants_replies,
+                responder.forwarder(),
+            )
         };
-        can_combine(&self.put) && can_combine(&other.put) && kind(self) == kind(other)
+        can_combine(&self.put)
+            && can_combine(&other.put)
+            && kind(self) == kind(other)
+            && may_share_deadline(&self.put.request, &other.put.request)
     }
 }
 
-fn operations(put: &ValidatedPut) -> &[TypedOp] {
-    match &put.request.mutation {
-        Mutation::Apply(operations) => operations,
-        Mutation::Put { .. } | Mutation::PutSiblings { .. } => &[],
-    }
+/// A combined write has the earliest deadline of its parts, so a write that was delayed on its way must not join the others.
+fn may_share_deadline(one: &WriteRequest, other: &WriteRequest) -> bool {
+    let difference_ms = one.deadline_ms.zip(other.deadline_ms).map_or(0, |(one, other)| one.abs_diff(other));
+    difference_ms <= u64::from(one.options.timeout_ms.max(other.options.timeout_ms)) / 2
 }
 
 /// Returns true if `put` only changes members or fields, and so has short replies. A session needs a read of its own.
@@ -197,9 +204,7 @@ fn can_combine(put: &ValidatedPut) -> bool {
                 | TypedOp::Expire(..)
         )
     };
-    put.request.session.is_none()
-        && !operations(put).is_empty()
-        && operations(put).iter().all(changes_entries)
+    put.request.session.is_none() && put.request.operations.iter().all(changes_entries)
 }
 
 impl Coordinator {
@@ -302,15 +307,13 @@ impl Coordinator {
     fn start_combined(&self, Group { first, others }: Group<WaitingPut>) {
         let WaitingPut { mut put, responder } = first;
         let mut responders = vec![responder];
-        let mut operation_counts = vec![operations(&put).len()];
+        let mut operation_counts = vec![put.request.operations.len()];
         for other in others {
             responders.push(other.responder);
-            operation_counts.push(operations(&other.put).len());
-            if let (Mutation::Apply(all), Mutation::Apply(own)) =
-                (&mut put.request.mutation, other.put.request.mutation)
-            {
-                all.extend(own);
-            }
+            let WriteRequest { operations, deadline_ms, .. } = other.put.request;
+            operation_counts.push(operations.len());
+            put.request.operations.extend(operations);
+            put.request.deadline_ms = put.request.deadline_ms.into_iter().chain(deadline_ms).min();
         }
         let group = self.request_group(&put.location, responders);
         self.coordinate(self.peers.view(), put, Responder::Combined { group, operation_counts });

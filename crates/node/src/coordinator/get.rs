@@ -2,27 +2,25 @@
 //! returns the first R responses. Later responses are still used for read repair. A read at a local level is
 //! sent only to the replicas in the coordinator's zone.
 
-use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chinwag_membership::NodeId;
-use chinwag_protocol::session::WireSessionToken;
-use chinwag_protocol::staleness::MaxStaleness;
-use chinwag_protocol::typed::{Ttl, TypedValue};
+use chinwag_protocol::typed::{Ttl, TypedOp, TypedResult, TypedValue};
 use chinwag_protocol::wire::{
-    CausalMetadata, ErrorResponse, GetResponse, RequestOptions, WireDot, WireSibling,
+    CausalMetadata, ErrorResponse, GetResponse, ReadRequest, ReadSelection, RequestOptions, WireDot,
+    WireSibling,
 };
 use chinwag_safety::without_rule;
-use chinwag_storage::{ClientContext, Content, Dot, DotSet, KeyState, StoredSibling, TypedKey};
+use chinwag_storage::{ClientContext, Content, Dot, DotSet, KeyState, StoredSibling};
 use chinwag_topology::{Quorum, QuorumRequirement};
 use tokio::time::Instant;
 
-use super::bounded::{BoundedGet, level_for_bound};
+use super::bounded::{BoundedGet, level_for_bound, max_staleness_of};
 use super::error::lost_replicas_error;
 use super::hot_keys::KeyUse;
-use super::outcomes::Responder;
+use super::outcomes::{GetContents, Responder};
 use super::pending::{
     BlockedGet, CoordinatedRequest, GetOutcome, PendingGet, PendingRepair, RepairProgress, RequestKind,
     WaitingClient,
@@ -33,19 +31,8 @@ use super::session_tokens::check_token_size;
 use super::{Coordinator, names};
 use crate::cluster::view::{ClusterView, ReplicaTarget};
 use crate::key_location::KeyLocation;
+use crate::reply::ClientReply;
 use crate::typed;
-
-/// A client's get. The fields are documented in `chinwag_protocol::wire::Request::Get`.
-#[derive(Debug)]
-pub(crate) struct ClientGet {
-    pub(crate) bucket: Option<String>,
-    pub(crate) key: Bytes,
-    pub(crate) options: RequestOptions,
-    pub(crate) local: bool,
-    pub(crate) max_staleness: MaxStaleness,
-    pub(crate) session: Option<WireSessionToken>,
-    pub(crate) accept_loss: bool,
-}
 
 /// The state of a key that a get has read.
 #[derive(Clone, Copy)]
@@ -64,12 +51,21 @@ impl<'a> FoundState<'a> {
 
 impl Coordinator {
     /// Coordinates a get.
-    pub(crate) fn get(&self, get: &ClientGet, responder: Responder) {
+    pub(crate) fn get(&self, get: ReadRequest, reply: ClientReply) {
         let view = self.peers.view();
         let validated = view.locate(get.bucket.as_deref(), &get.key).and_then(|location| {
-            let max_staleness = get.max_staleness_in(&location.bucket)?;
-            Ok((location.reject_register()?, max_staleness, self.open_session(get.session.as_ref())?))
+            let max_staleness = max_staleness_of(&get, &location.bucket)?;
+            location.check_is_register(false)?;
+            location.check_read(&get.selection)?;
+            Ok((location, max_staleness, self.open_session(get.session.as_ref())?))
         });
+        let (entries, operations) = match get.selection {
+            ReadSelection::Versions { entries } => (entries, Vec::new()),
+            ReadSelection::Replies { operations, .. } => (typed::examined_entries(&operations), operations),
+            ReadSelection::Register => Default::default(),
+        };
+        let contents = GetContents { include_metadata: get.include_metadata, entries, operations };
+        let responder = Responder::Get { reply, contents, max_staleness: None };
         let (location, max_staleness, session) = match validated {
             Ok((location, _, None)) if get.local => return self.get_local(&location, &view, responder),
             Ok(validated) => validated,
@@ -82,7 +78,7 @@ impl Coordinator {
             Box::new(SessionRead {
                 is_local: get.local,
                 accepts_loss: get.accept_loss,
-                needs_whole_clock: responder.wants_metadata(),
+                needs_whole_clock: get.include_metadata,
                 ..SessionRead::new(session, self.session_tokens.abandoned())
             })
         });
@@ -166,10 +162,17 @@ impl Coordinator {
         }
         let GetOutcome { responder, location, view, state, records, replicas, session, staleness, .. } =
             outcome;
-        if let Responder::Write(write) = responder {
-            return self.write_after_read(*write, &records, &state);
-        }
         let found = FoundState { visible: &state, records: &records };
+        if let Responder::Write(write) = responder {
+            if location.bucket.kind.is_typed() {
+                return self.write_after_read(*write, &records, &state);
+            }
+            return match self.build_get_response(&location, &view, found, session, replicas, &write.responder)
+            {
+                Ok(found) => self.continue_lww_list(*write, found),
+                Err(error) => write.reject(&self.outcomes, error),
+            };
+        }
         if let Responder::Shared(gets) = responder {
             for responder in gets.responders {
                 let response =
@@ -296,13 +299,13 @@ impl Coordinator {
         replicas: impl IntoIterator<Item = NodeId>,
         responder: &Responder,
     ) -> Result<GetResponse, ErrorResponse> {
-        let replicas = responder.replica_names(view, replicas);
-        let entries = responder.entries();
+        let contents = responder.get_contents();
+        let replicas = contents.include_metadata.then(|| names(view, replicas));
         let state = found.visible;
         self.record_cost(location, KeyUse::of(state, 1), responder.deadline());
         let respond_at = |now_ms, seen: &DotSet| GetResponse {
             context: self.seal_read_context(location, found, now_ms),
-            ..Self::build_response(location, state, now_ms, seen, replicas, entries)
+            ..Self::build_response(location, state, now_ms, seen, replicas, contents)
         };
         let now_ms = self.context.cluster_time.now_ms();
         let Some((read, mut seen)) = session else { return Ok(respond_at(now_ms, state.context())) };
@@ -318,16 +321,19 @@ impl Coordinator {
     }
 
     /// Builds a response without a context from `state` at the cluster time `now_ms`. If `replicas` is given, the
-    /// response includes metadata: those replicas and the dots in `seen`. Unless `entries` is empty, a set or
-    /// a hash is reduced to those members or fields.
+    /// response includes metadata: those replicas and the dots in `seen`.
     fn build_response(
         location: &KeyLocation,
         state: &KeyState,
         now_ms: u64,
         seen: &DotSet,
         replicas: Option<Vec<String>>,
-        entries: &[Bytes],
+        GetContents { entries, operations, .. }: &GetContents,
     ) -> GetResponse {
+        let replies = replies_to(operations, location, state, now_ms, entries);
+        if !replies.is_empty() && replicas.is_none() {
+            return GetResponse { replies, ..GetResponse::default() };
+        }
         let VisibleVersions { siblings, conflicting_deletes, tombstones, collection, ttl } =
             if location.bucket.kind.is_typed() {
                 VisibleVersions::of_typed(state, now_ms, entries)
@@ -345,8 +351,36 @@ impl Coordinator {
                 replicas,
             }
         });
-        GetResponse { siblings, conflicting_deletes, metadata, collection, ttl, ..GetResponse::default() }
+        GetResponse {
+            siblings,
+            conflicting_deletes,
+            metadata,
+            collection,
+            ttl,
+            replies,
+            ..GetResponse::default()
+        }
     }
+}
+
+/// Returns the replies to `reads` of a key with `state`. Unless `entries` is empty, the reads examine only those members or fields.
+fn replies_to(
+    reads: &[TypedOp],
+    KeyLocation { bucket, .. }: &KeyLocation,
+    state: &KeyState,
+    now_ms: u64,
+    entries: &[Bytes],
+) -> Vec<TypedResult> {
+    if reads.is_empty() {
+        return Vec::new();
+    }
+    let key = if bucket.kind.is_typed() {
+        typed::fold_entries(state, now_ms, entries)
+    } else {
+        let VisibleVersions { mut siblings, ttl, .. } = VisibleVersions::of(state, now_ms);
+        typed::string_key(siblings.pop().map(|it| it.value), ttl.map(|ttl| ttl.expires_at_ms), now_ms)
+    };
+    typed::answer(key, bucket, reads)
 }
 
 /// The versions of a key as a client sees them at one time.
@@ -376,11 +410,9 @@ impl VisibleVersions {
 
     /// A string is shown as one sibling, with the dot of the key's latest element.
     fn of_typed(state: &KeyState, now_ms: u64, entries: &[Bytes]) -> Self {
-        let entries = BTreeSet::from_iter(entries);
-        let is_selected = |name: &Bytes| entries.is_empty() || entries.contains(name);
-        let key = TypedKey::partial_at(state, now_ms, is_selected);
-        let mut visible = Self::default();
-        match typed::value(&key) {
+        let (value, ttl) = typed::read(&typed::fold_entries(state, now_ms, entries), entries);
+        let mut visible = Self { ttl, ..Self::default() };
+        match value {
             None => visible.tombstones.extend(state.siblings().iter().map(wire_dot)),
             Some(TypedValue::String(value)) => {
                 let elements =
@@ -388,16 +420,8 @@ impl VisibleVersions {
                 let latest = elements.max_by_key(|sibling| sibling.written);
                 visible.siblings.extend(latest.map(|latest| wire_sibling(latest, value)));
             }
-            Some(TypedValue::Set(mut members)) => {
-                members.retain(is_selected);
-                visible.collection = Some(TypedValue::Set(members));
-            }
-            Some(TypedValue::Hash(mut fields)) => {
-                fields.retain(|name, _| is_selected(name));
-                visible.collection = Some(TypedValue::Hash(fields));
-            }
+            collection @ Some(TypedValue::Set(_) | TypedValue::Hash(_)) => visible.collection = collection,
         }
-        visible.ttl = typed::ttl(&key).filter(|_| entries.is_empty() || visible.collection.is_none());
         visible
     }
 }

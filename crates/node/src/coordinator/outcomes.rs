@@ -6,12 +6,13 @@ use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::memory::MemoryCharge;
 use chinwag_protocol::metrics::Histogram;
-use chinwag_protocol::register::RegisterOperation;
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, GetResponse, PutResponse, Request, Response};
+use chinwag_protocol::typed::{TypedOp, TypedResult};
+use chinwag_protocol::wire::{
+    ErrorCode, ErrorResponse, GetResponse, KeyRequest, PutResponse, ReadSelection, Request, Response,
+};
 
 use super::combining::RequestGroup;
 use super::typed::WaitingWrite;
-use crate::cluster::view::ClusterView;
 use crate::cluster::wire::PeerResponse;
 use crate::counters::Counter;
 use crate::gate::Deadline;
@@ -36,15 +37,14 @@ pub(crate) struct RequestOutcomes {
 impl RequestOutcomes {
     /// Rejects a request before it reaches the coordinator, and counts the outcome.
     pub(crate) fn reject(&self, request: &Request, reply: ClientReply, error: ErrorResponse) {
+        let Request::Key(request) = request else { return reply.send(Err(error)) };
         let counters = match request {
-            Request::Get { .. } => &self.gets,
-            Request::Put(put) if put.mutation.is_delete() => &self.deletes,
-            Request::Put(_) => &self.puts,
-            Request::Register(request) if request.operation == RegisterOperation::Read => {
-                &self.register_reads
-            }
-            Request::Register(_) => &self.register_changes,
-            _ => return reply.send(Err(error)),
+            KeyRequest::Read(read) if read.selection == ReadSelection::Register => &self.register_reads,
+            KeyRequest::Read(_) => &self.gets,
+            KeyRequest::Write(write) if write.is_for_register() => &self.register_changes,
+            KeyRequest::Write(write) if write.is_delete() => &self.deletes,
+            KeyRequest::Write(_) => &self.puts,
+            KeyRequest::Resolve { .. } => &self.register_changes,
         };
         counters.respond(reply, Err(error));
     }
@@ -64,17 +64,26 @@ pub(crate) struct OutcomeCounters {
     pub(crate) durations: Histogram,
 }
 
+/// The parts of a key that a get returns.
+#[derive(Debug)]
+pub(crate) struct GetContents {
+    pub(super) include_metadata: bool,
+    /// The members or fields that the get examines. The list is empty if the get needs the whole value.
+    pub(super) entries: Vec<Bytes>,
+    /// The reads to answer. The list is empty if the get returns the versions.
+    pub(super) operations: Vec<TypedOp>,
+}
+
 /// The recipient of a request's result.
 #[derive(Debug)]
 pub(crate) enum Responder {
-    /// A client that sent a get. `include_metadata` is set if it asked for response metadata, and `entries`
-    /// has the members or fields that it asked for. `max_staleness` is the get's own or that of its bucket.
-    Get { reply: ClientReply, include_metadata: bool, entries: Vec<Bytes>, max_staleness: Option<Duration> },
-    /// A client that sent a put or a delete.
-    Put { reply: ClientReply, is_delete: bool },
+    /// A client that sent a get. `max_staleness` is the get's own or that of its bucket.
+    Get { reply: ClientReply, contents: GetContents, max_staleness: Option<Duration> },
+    /// A client that sent a put or a delete. `replies` is empty unless this node has evaluated the operations before the write.
+    Put { reply: ClientReply, is_delete: bool, replies: Vec<TypedResult> },
     /// A peer that forwarded a put.
     Peer { reply: ReplyHandle, forwarder: NodeId },
-    /// A typed write, which continues when the read that precedes it has succeeded.
+    /// A write, which continues when the read that precedes it has succeeded.
     Write(Box<WaitingWrite>),
     /// The clients and peers whose typed writes have become one. `operation_counts` has the number of operations
     /// of each write.
@@ -84,29 +93,17 @@ pub(crate) enum Responder {
 }
 
 impl Responder {
-    /// Returns the names of the replicas whose responses were merged, if the client asked for metadata.
-    pub(super) fn replica_names(
-        &self,
-        view: &ClusterView,
-        replicas: impl IntoIterator<Item = NodeId>,
-    ) -> Option<Vec<String>> {
-        self.wants_metadata().then(|| super::names(view, replicas))
+    /// Returns the parts of the key that this recipient of a read needs.
+    pub(super) fn get_contents(&self) -> &GetContents {
+        static VERSIONS: GetContents =
+            GetContents { include_metadata: false, entries: Vec::new(), operations: Vec::new() };
+        if let Self::Get { contents, .. } = self { contents } else { &VERSIONS }
     }
 
-    pub(super) const fn wants_metadata(&self) -> bool {
-        matches!(self, Self::Get { include_metadata: true, .. })
-    }
-
-    /// Returns the members or fields that the client asked for. The result is empty if it wants the whole
-    /// value.
-    pub(super) fn entries(&self) -> &[Bytes] {
-        match self {
-            Self::Get { entries, .. } => entries,
-            Self::Put { .. }
-            | Self::Peer { .. }
-            | Self::Write(_)
-            | Self::Combined { .. }
-            | Self::Shared(_) => &[],
+    /// Records the replies that a client's put returns if it succeeds.
+    pub(super) fn set_replies(&mut self, evaluated: Vec<TypedResult>) {
+        if let Self::Put { replies, .. } = self {
+            *replies = evaluated;
         }
     }
 
@@ -180,10 +177,13 @@ impl Responder {
     }
 
     pub(super) fn respond_to_put(
-        self,
+        mut self,
         outcomes: &RequestOutcomes,
-        outcome: Result<PutResponse, ErrorResponse>,
+        mut outcome: Result<PutResponse, ErrorResponse>,
     ) {
+        if let (Self::Put { replies, .. }, Ok(response)) = (&mut self, &mut outcome) {
+            response.replies.append(replies);
+        }
         self.respond(outcomes, outcome.map(Response::Put));
     }
 
@@ -197,8 +197,8 @@ impl Responder {
             Self::Get { reply, max_staleness: Some(bound), .. } => {
                 return outcomes.gets.respond(reply, bounded_response(response, bound));
             }
-            Self::Put { reply, is_delete: false } => (reply, &outcomes.puts),
-            Self::Put { reply, is_delete: true } => (reply, &outcomes.deletes),
+            Self::Put { reply, is_delete: false, .. } => (reply, &outcomes.puts),
+            Self::Put { reply, is_delete: true, .. } => (reply, &outcomes.deletes),
             Self::Peer { reply, .. } => return respond_to_peer(reply, response),
             Self::Combined { group, operation_counts } => {
                 let response = response.and_then(|response| match response {
@@ -253,7 +253,7 @@ fn respond_to_peer(reply: ReplyHandle, response: Result<Response, ErrorResponse>
         Ok(_) => return reply.close_for_protocol_error(),
         Err(error) => PeerResponse::Coordinated(Err(error)),
     };
-    reply.send(&response, PeerResponse::unsent);
+    reply.send(&response);
 }
 
 impl OutcomeCounters {

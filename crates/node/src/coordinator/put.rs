@@ -9,9 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::stall::WriteScope;
-use chinwag_protocol::typed::{Expiry, TypedError, TypedResult};
+use chinwag_protocol::typed::{TypedOp, TypedResult};
 use chinwag_protocol::wire::{
-    ErrorCode, ErrorResponse, Mutation, PutRequest, PutResponse, RequestOptions, VALUE_BYTES_LIMIT,
+    ErrorCode, ErrorResponse, PlainWrite, PutResponse, RequestOptions, WriteBasis, WriteIdentity,
+    WriteRequest,
 };
 use chinwag_safety::without_rule;
 use chinwag_storage::{ClientContext, KeyState, NewSiblings, NewVersion, StorePutResult};
@@ -27,12 +28,13 @@ use super::session::ActiveSession;
 use super::session_tokens::check_token_size;
 use super::staleness::LoggedWrite;
 use super::{Coordinator, names, quorum_unavailable};
-use crate::buckets::{BucketKind, content, may_set_expiry, siblings_limit};
+use crate::buckets::{BucketKind, content, may_set_expiry};
 use crate::cluster::levels::{check_zone_has_replicas, in_zone};
 use crate::cluster::view::{ClusterView, PerReplica, ReplicaTarget, count_in_quorum};
 use crate::cluster::{RESEND_PAUSE, RpcError};
 use crate::gate::Deadline;
 use crate::key_location::KeyLocation;
+use crate::previous_release::ReplacedReads;
 use crate::replica::{ReplicaWriteError, write_rejection};
 use crate::tracer::TraceEvent;
 
@@ -67,13 +69,19 @@ pub(super) enum ForwardOutcome {
 /// A put that has passed validation.
 #[derive(Debug)]
 pub(super) struct ValidatedPut {
-    pub(super) request: PutRequest,
+    pub(super) request: WriteRequest,
     pub(super) location: KeyLocation,
     /// The unsealed causal context, if the put has one.
     context: Option<ClientContext>,
 }
 
 impl ValidatedPut {
+    /// Returns true if the put is to a last-writer-wins key, and is more than a value or a delete to store.
+    fn is_lww_list(&self) -> bool {
+        self.location.bucket.kind == BucketKind::Lww
+            && (self.request.wants_replies || self.request.operations.len() > 1)
+    }
+
     fn scope(&self) -> WriteScope {
         without_rule!(
             StallRuleCoversSiblings,
@@ -81,9 +89,9 @@ impl ValidatedPut {
                 return WriteScope::Seen;
             }
         );
-        match &self.request.mutation {
-            Mutation::Put { value, .. } => WriteScope::of_put(value.as_ref(), self.context.as_ref()),
-            other @ (Mutation::Apply(_) | Mutation::PutSiblings { .. }) => other.write_scope(),
+        match self.context {
+            Some(_) => self.request.scope(),
+            None => WriteScope::Any,
         }
     }
 }
@@ -119,17 +127,27 @@ fn unreadable_write_error(view: &ClusterView, quorum: &Quorum) -> ErrorResponse 
 impl Coordinator {
     /// Coordinates a put if this node is a primary of the key, and forwards it to a primary otherwise. A put that a peer
     /// has forwarded is forwarded again only by a node with a [slow disk](super::slow_disk).
-    pub(crate) fn put(&self, request: PutRequest, responder: Responder) {
-        self.route_put(request, responder, true);
+    pub(crate) fn put(&self, request: WriteRequest, responder: Responder) {
+        self.attempt_put(request, responder, true);
     }
 
     /// Makes one attempt at [`Self::put`]. A change of the configuration can cause further attempts.
-    fn route_put(&self, request: PutRequest, responder: Responder, is_first_attempt: bool) {
+    pub(super) fn attempt_put(&self, request: WriteRequest, responder: Responder, is_first_attempt: bool) {
         let view = self.peers.view();
-        let put = match self.validate_put(&view, request) {
-            Ok(put) => put,
-            Err(error) => return responder.reject(&self.outcomes, error),
-        };
+        match self.validate_put(&view, request) {
+            Ok(put) if put.is_lww_list() => self.start_lww_list(view, put, responder),
+            Ok(put) => self.route_put(view, put, responder, is_first_attempt),
+            Err(error) => responder.reject(&self.outcomes, error),
+        }
+    }
+
+    pub(super) fn route_put(
+        &self,
+        view: Arc<ClusterView>,
+        put: ValidatedPut,
+        responder: Responder,
+        is_first_attempt: bool,
+    ) {
         let me = self.peers.me;
         let is_primary = view.is_primary(put.location.group, me);
         if !is_primary && is_first_attempt {
@@ -138,7 +156,7 @@ impl Coordinator {
         // Forward to another primary if this node's disk is full, or if the write needs cluster time and
         // that time is not known yet.
         let is_forwarded = matches!(responder, Responder::Peer { .. });
-        let can_coordinate = is_forwarded || is_primary && self.accepts(me, put.request.mutation.is_delete());
+        let can_coordinate = is_forwarded || is_primary && self.accepts(me, put.request.is_delete());
         if can_coordinate && self.check_time(&put).is_ok() {
             if is_primary && self.must_reroute(&view, &put, &responder) {
                 return self.reroute(put, responder);
@@ -153,7 +171,7 @@ impl Coordinator {
             }
             match this.forward(&put, responder.deadline(), time_error).await {
                 Some(result) => this.relay(&put, responder, result),
-                None => this.route_put(put.request, responder, false),
+                None => this.attempt_put(put.request, responder, false),
             }
         };
         self.context.tasks.spawn(putting.in_current_span());
@@ -203,94 +221,33 @@ impl Coordinator {
         }
         self.topology.check_not_lost(put.location.group)?;
         self.check_time(put)?;
-        self.context.stalls.check(put.scope(), deadline.arrived_at)
+        self.check_not_late(put, deadline)
+    }
+
+    /// Fails if the put's deadline has passed, or if the stall rule forbids the put.
+    fn check_not_late(&self, put: &ValidatedPut, deadline: Deadline) -> Result<(), ErrorResponse> {
+        self.context.stalls.check(put.scope(), deadline.arrived_at)?;
+        self.context.cluster_time.check_deadline(put.request.deadline_ms)
     }
 
     /// Validates a put before anything is sent, and applies the bucket's settings to its options.
-    fn validate_put(&self, view: &ClusterView, mut put: PutRequest) -> Result<ValidatedPut, ErrorResponse> {
-        let location = view.locate(put.bucket.as_deref(), &put.key)?.reject_register()?;
+    fn validate_put(&self, view: &ClusterView, mut put: WriteRequest) -> Result<ValidatedPut, ErrorResponse> {
+        let location = view.locate(put.bucket.as_deref(), &put.key)?;
+        location.check_is_register(false)?;
         self.quorum_rule(view, &location, put.options)?;
+        location.check_write(&put, self.config.limits.value_bytes)?;
         // No staleness bound covers a write that a fallback has acknowledged.
         put.options.strict |= location.bucket.read_policy.max_staleness.is_some();
-        let context = match &put.mutation {
-            Mutation::Put { idempotency_key: Some(_), .. } if !location.bucket.kind.has_siblings() => {
-                return Err(ErrorResponse::wrong_kind(format!(
-                    "bucket {:?} is of kind {}, which cannot recognize a repeated write",
-                    location.bucket.name, location.bucket.kind
-                ))
-                .with_hint("send the write without an idempotency key"));
-            }
-            Mutation::Put { value, context: sealed, .. } => {
-                location.check_value(value.as_ref(), self.config.limits.value_bytes)?;
-                let context = self.open_context(&location, sealed.as_ref(), value.is_none())?;
-                without_rule!(EmptyContextIsAContext,
-                    let context = context.filter(|it| value.is_none() || !it.is_empty()));
-                context
-            }
-            Mutation::Apply(operations) => {
-                self.validate_operations(&location, operations)?;
-                None
-            }
-            Mutation::PutSiblings { values, context, .. } => {
-                self.validate_siblings(&location, values)?;
-                // A context that covers nothing still keeps the write from replacing a concurrent delete.
-                Some(self.open_context(&location, Some(context), false)?.unwrap_or_default())
-            }
-        };
-        Ok(ValidatedPut { request: put, location, context })
-    }
-
-    /// Checks that one write can make `values` the siblings of a key.
-    pub(crate) fn validate_siblings(
-        &self,
-        location: &KeyLocation,
-        values: &[(Bytes, Expiry)],
-    ) -> Result<(), ErrorResponse> {
-        let limit = siblings_limit(&location.bucket).unwrap_or(1);
-        if !(1..=limit).contains(&values.len()) {
-            let count = values.len();
-            return Err(ErrorResponse::invalid(format!(
-                "the write has {count} siblings, but must have from 1 to {limit}"
-            )));
-        }
-        values
-            .iter()
-            .try_for_each(|(value, _)| location.check_value(Some(value), self.config.limits.value_bytes))?;
-        let total_bytes = values.iter().map(|(value, _)| value.len()).sum();
-        TypedError::check_size(total_bytes, VALUE_BYTES_LIMIT)
-            .map(drop)
-            .map_err(|error| ErrorResponse::invalid(error.to_string()))
-    }
-
-    /// Unseals a put's causal context. Fails if the bucket's kind forbids a context or requires one.
-    fn open_context(
-        &self,
-        location: &KeyLocation,
-        sealed: Option<&Bytes>,
-        is_delete: bool,
-    ) -> Result<Option<ClientContext>, ErrorResponse> {
-        match (location.bucket.kind, sealed) {
-            (BucketKind::Siblings, Some(sealed)) => {
-                let opened = self.context_key.open(sealed, &location.key);
-                opened.map_err(|error| {
+        let context = match &put.basis {
+            Some(WriteBasis::Context(sealed)) => {
+                self.context_key.open(sealed, &location.key).map_err(|error| {
                     ErrorResponse::invalid(error.to_string()).with_optional_hint(error.hint())
-                })
+                })?
             }
-            (BucketKind::Siblings, None) if is_delete => {
-                Err(ErrorResponse::wrong_kind("a delete in a siblings bucket requires a causal context")
-                    .with_hint("get the key first, and pass the returned context with the delete"))
-            }
-            (BucketKind::Siblings | BucketKind::Lww | BucketKind::Typed, None) => Ok(None),
-            (kind @ (BucketKind::Lww | BucketKind::Typed), Some(_)) => {
-                Err(ErrorResponse::wrong_kind(format!(
-                    "bucket {:?} is a {} bucket, which does not accept a causal context",
-                    location.bucket.name,
-                    if kind.is_typed() { "typed" } else { "last-writer-wins" }
-                ))
-                .with_hint("send the write without a context"))
-            }
-            (BucketKind::Register, _) => Err(location.register_error()),
-        }
+            Some(WriteBasis::Condition(_)) | None => None,
+        };
+        without_rule!(EmptyContextIsAContext, let context = context.filter(|it| put.is_delete() || !it.is_empty()));
+        Ok(ValidatedPut { request: put, location, context })
     }
 
     /// Rejects a put that has passed validation. An `Invalid` error at this stage means too many siblings,
@@ -339,7 +296,7 @@ impl Coordinator {
         primaries.retain(|&primary| !is_local || view.configuration.zone_of(primary) == zone);
         let mut primaries = VecDeque::from(primaries);
         while let Some(primary) = primaries.pop_front() {
-            if primary == peers.me || !self.accepts(primary, request.mutation.is_delete()) {
+            if primary == peers.me || !self.accepts(primary, request.is_delete()) {
                 continue;
             }
             let next_attempt = Instant::now() + RESEND_PAUSE;
@@ -360,7 +317,7 @@ impl Coordinator {
         Some(Err(last_error.unwrap_or_else(|| self.no_primary_error(&view, location, is_local))))
     }
 
-    /// Sends `put` to `primary`, unless the stall rule forbids that.
+    /// Sends `put` to `primary`, unless the put is [late](Self::check_not_late).
     pub(super) async fn forward_to(
         &self,
         primary: NodeId,
@@ -370,12 +327,13 @@ impl Coordinator {
     ) -> ForwardOutcome {
         use ForwardOutcome::{Finished, NewConfiguration, NotApplied};
         let Self { peers, topology, .. } = self;
-        if let Err(error) = self.context.stalls.check(put.scope(), deadline.arrived_at) {
+        if let Err(error) = self.check_not_late(put, deadline) {
             return Finished(Err(error));
         }
         let group = put.location.group;
         let options = RequestOptions { timeout_ms: deadline.remaining_ms(), ..put.request.options };
-        let forwarded = PutRequest { options, ..put.request.clone() };
+        let mut forwarded = WriteRequest { options, ..put.request.clone() };
+        let replaced_reads = ReplacedReads::of(&mut forwarded, view.configuration.version());
         let response = topology.replica_rpc().forward_put(primary, view.epoch_tag(group), forwarded);
         match timeout_at(deadline.end(), peers.ping_if_overdue(group, response)).await {
             // With the little time that is left, another attempt would probably end with an unknown outcome.
@@ -386,7 +344,7 @@ impl Coordinator {
                 Finished(Err(error))
             }
             Ok(Ok(Err(error))) if error.code.is_unavailable() => NotApplied(Some(error)),
-            Ok(Ok(result)) => Finished(result),
+            Ok(Ok(result)) => Finished(result.map(|it| replaced_reads.answer(it, &put.location.bucket))),
             Ok(Err(RpcError::EpochMismatch)) if peers.view().epoch_tag(group) != view.epoch_tag(group) => {
                 NewConfiguration
             }
@@ -470,7 +428,7 @@ impl Coordinator {
             return Err(ErrorResponse::unavailable(CLUSTER_TIME_UNKNOWN)
                 .with_hint("retry in a few seconds, or connect to another node"));
         }
-        if may_set_expiry(bucket, &put.request.mutation) {
+        if put.request.operations.iter().any(|operation| may_set_expiry(bucket, operation)) {
             cluster_time.time_for_expiry_ms()?;
         }
         Ok(())
@@ -548,17 +506,17 @@ impl Coordinator {
         view: &ClusterView,
         location: &KeyLocation,
         context: Option<&ClientContext>,
-        put: PutRequest,
+        put: WriteRequest,
     ) -> Result<(LocalWrite, Bytes), ErrorResponse> {
         let mut session = self.open_session(put.session.as_ref())?;
         let written = if location.bucket.kind.is_typed() {
-            self.write_typed(view, location, put.mutation, session.as_mut())?
+            self.write_typed(view, location, put, session.as_mut())?
         } else {
             let dependencies = match &mut session {
                 Some(session) => self.prepare_session_put(location, session)?,
                 None => Bytes::new(),
             };
-            let versions = self.new_versions(location, put.mutation, &dependencies)?;
+            let versions = self.new_versions(location, &put, &dependencies)?;
             let stored = self.replica.put(location, context, versions)?;
             LocalWrite { stored, replies: Vec::new() }
         };
@@ -574,32 +532,25 @@ impl Coordinator {
         Ok((written, self.session_tokens.seal(&mut session)))
     }
 
-    /// Returns the versions that `mutation` adds to a key that is not typed.
+    /// Returns the versions that `put` adds to a key that is not typed.
     fn new_versions(
         &self,
         location: &KeyLocation,
-        mutation: Mutation,
+        put: &WriteRequest,
         dependencies: &Bytes,
     ) -> Result<NewSiblings, ErrorResponse> {
         let now_ms = self.context.cluster_time.now_ms();
-        let version = |value, expiry, idempotency_key| NewVersion {
-            content: content(&location.bucket, value, expiry, now_ms),
+        let writes = (0..).zip(put.operations.iter().filter_map(TypedOp::as_plain_write));
+        let mut versions = writes.map(|(index, PlainWrite { value, expiry })| NewVersion {
+            content: content(&location.bucket, value.cloned(), expiry, now_ms),
             dependencies: dependencies.clone(),
-            idempotency_key,
-        };
-        let versions = match mutation {
-            Mutation::Put { value, expiry, idempotency_key, .. } => {
-                Some(version(value, expiry, idempotency_key).into())
-            }
-            Mutation::PutSiblings { values, idempotency_key, .. } => {
-                let mut all = (0..).zip(values).map(|(index, (value, expiry))| {
-                    version(Some(value), Some(expiry), Some(idempotency_key.wrapping_add(index)))
-                });
-                all.next().map(|first| NewSiblings { first, others: all.collect() })
-            }
-            Mutation::Apply(_) => None,
-        };
-        versions.ok_or_else(|| ErrorResponse::internal("a write without a value has passed validation"))
+            idempotency_key: match put.identity {
+                Some(WriteIdentity::IdempotencyKey(first)) => Some(first.wrapping_add(index)),
+                _ => None,
+            },
+        });
+        let first = versions.next().ok_or_else(|| ErrorResponse::internal("a write has nothing to store"))?;
+        Ok(NewSiblings { first, others: versions.collect() })
     }
 
     /// Orders a put after the session's earlier requests. Returns the dependencies to store with the put.
@@ -635,7 +586,7 @@ impl Coordinator {
         let ValidatedPut { request: put, location, context } = put;
         let me = self.peers.me;
         let options = put.options;
-        let plan = self.plan_write(&view, &location, options, put.mutation.is_delete());
+        let plan = self.plan_write(&view, &location, options, put.is_delete());
         let started = plan.and_then(|(write_quorum, targets)| {
             self.replica.trace_message(options.trace, me, TraceEvent::RequestSent);
             Ok((write_quorum, targets, self.write_local(&view, &location, context.as_ref(), put)?))

@@ -195,7 +195,7 @@ impl Coordinator {
                 && view.is_reachable(peer)
                 && !view.is_suspect(peer)
                 && !self.peers.is_connection_failing(view, peer)
-                && self.accepts(peer, request.mutation.is_delete())
+                && self.accepts(peer, request.is_delete())
         };
         let faster: PerReplica<_> = view.primaries(location.group).filter(is_faster).collect();
         let shortfall = requirement

@@ -5,9 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_protocol::features::check_operations;
-use chinwag_protocol::typed::{SetOptions, TypedOp};
-use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, Mutation, PutRequest, RequestOptions};
+use chinwag_protocol::wire::{Consistency, ErrorCode, ErrorResponse, RequestOptions, WriteRequest};
 use chinwag_safety::without_rule;
 use chinwag_storage::{Dependencies, KeyState};
 
@@ -19,10 +17,10 @@ use crate::cluster::view::ClusterView;
 use crate::key_location::KeyLocation;
 use crate::typed;
 
-/// A typed write that waits for its read.
+/// A write that waits for its read.
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
-    put: ValidatedPut,
+    pub(super) put: ValidatedPut,
     pub(super) responder: Responder,
 }
 
@@ -38,28 +36,12 @@ impl WaitingWrite {
 }
 
 impl Coordinator {
-    /// Checks `operations` against the bucket's kind, settings and value size limit.
-    pub(crate) fn validate_operations(
-        &self,
-        location: &KeyLocation,
-        operations: &[TypedOp],
-    ) -> Result<(), ErrorResponse> {
-        let bucket = &location.bucket;
-        check_operations(operations, &bucket.name, bucket.kind, bucket.loose_conditions)?;
-        if operations.iter().any(|operation| operation.is_read() && *operation != TypedOp::Read) {
-            return Err(ErrorResponse::invalid("a write to a typed bucket can read only the whole value"));
-        }
-        operations.iter().try_for_each(|operation| {
-            location.check_value(typed::longest_value(operation), self.config.limits.value_bytes)
-        })
-    }
-
     /// Returns true if the write must observe more than the local replica.
     pub(super) fn needs_read(
         &self,
         view: &ClusterView,
         location: &KeyLocation,
-        request: &PutRequest,
+        request: &WriteRequest,
     ) -> bool {
         let RequestOptions { consistency, strict, .. } = request.options;
         location.bucket.kind.is_typed()
@@ -68,7 +50,7 @@ impl Coordinator {
                 || self.topology.is_complete(view, location.group, strict) != Ok(true))
     }
 
-    /// Starts the read that precedes a typed write. The read may take half of the remaining time, so that its failure
+    /// Starts the read that precedes a write. The read may take half of the remaining time, so that its failure
     /// reaches the client as a definite error, and so that the write has time to reach its quorum.
     pub(super) fn read_before_write(&self, view: Arc<ClusterView>, put: ValidatedPut, responder: Responder) {
         let request = &put.request;
@@ -105,25 +87,14 @@ impl Coordinator {
         self.write_and_replicate(view, put, responder);
     }
 
-    /// Applies `mutation` to the local replica of a typed key.
+    /// Applies the operations of `write` to the local replica of a typed key.
     pub(super) fn write_typed(
         &self,
         view: &ClusterView,
         location: &KeyLocation,
-        mutation: Mutation,
+        write: WriteRequest,
         mut session: Option<&mut ActiveSession>,
     ) -> Result<LocalWrite, ErrorResponse> {
-        let wants_replies = matches!(mutation, Mutation::Apply(_));
-        let operations = match mutation {
-            Mutation::Apply(operations) => operations,
-            Mutation::Put { value: None, .. } => vec![TypedOp::Delete],
-            Mutation::Put { value: Some(value), expiry, .. } => {
-                vec![TypedOp::Set(value, SetOptions { expiry, ..SetOptions::default() })]
-            }
-            Mutation::PutSiblings { .. } => {
-                return Err(ErrorResponse::internal("a typed bucket cannot store siblings"));
-            }
-        };
         let cluster_ms = self.context.cluster_time.now_ms();
         let now_ms = session.as_ref().map_or(cluster_ms, |session| session.state.read_time_ms(cluster_ms));
         // A session's time may date from before cluster time was set back.
@@ -145,9 +116,10 @@ impl Coordinator {
             if let Some(outage) = outage {
                 key.drop_lifetimes_of_outage(outage);
             }
-            let results = typed::apply(key, &location.bucket, operations);
-            if wants_replies {
-                replies = results;
+            let value_bytes_max = location.value_limit(self.config.limits.value_bytes);
+            let applied = typed::apply(key, &location.bucket, value_bytes_max, write.operations);
+            if write.wants_replies {
+                replies = applied.replies;
             }
             let mut dependencies = inherited;
             if let Some(session) = session.filter(|session| session.has_dependencies()) {

@@ -30,16 +30,14 @@ use crate::{metadata, registers};
 /// Checks that this release can run on a data directory, before opening the directory changes it.
 ///
 /// # Errors
-/// [`StartError::Version`] if the directory's cluster version is too old, or [`StartError::Metadata`] if a later release
-/// has raised that version.
+/// [`StartError::Metadata`] if a later release has raised the directory's cluster version.
 pub fn check_data_directory(directory: &ReplayedDirectory) -> Result<(), StartError> {
     decode_voter_state(directory.metadata(metadata::VOTER_STATE)).map(drop)
 }
 
 fn decode_voter_state(record: Option<Bytes>) -> Result<Option<VoterState>, StartError> {
-    let state: Option<VoterState> = decode_metadata(record, metadata::VOTER_STATE)?;
-    state.iter().try_for_each(|state| state.configuration.check_version())?;
-    Ok(state)
+    let malformed = || StartError::Metadata(metadata::VOTER_STATE.to_owned());
+    record.map(|record| VoterState::from_record(&record).ok_or_else(malformed)).transpose()
 }
 
 /// A node whose endpoints and store are open, and whose tasks have not started.

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::RegisterService;
+use super::paxos::ChangeDetails;
 use crate::cluster::PEER_TIMEOUT;
 
 /// The shortest pause between two passes.
@@ -104,6 +105,8 @@ fn start(
 ) -> oneshot::Receiver<ProposerResult> {
     let (sender, receiver) = oneshot::channel();
     let deadline = Instant::now() + PEER_TIMEOUT;
-    registers.paxos.propose(key.clone(), operation, None, deadline, |result| drop(sender.send(result)));
+    registers.paxos.propose(key.clone(), operation, ChangeDetails::default(), deadline, |result| {
+        drop(sender.send(result))
+    });
     receiver
 }

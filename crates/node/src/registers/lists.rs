@@ -4,19 +4,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_consensus::register::{ListEffect, RegisterState, RegisterWrite};
+use chinwag_consensus::register::{ListEffect, RegisterState, RegisterValue, RegisterWrite};
 use chinwag_protocol::codec;
-use chinwag_protocol::draft::StringDraft;
-use chinwag_protocol::features::check_operations;
-use chinwag_protocol::typed::{Expiry, Ttl, TypedOp};
+use chinwag_protocol::typed::{Expiry, TypedOp};
 use chinwag_protocol::wire::ErrorResponse;
+use chinwag_storage::{EntryName, TypedKey};
 
 use super::RegisterService;
+use crate::buckets::Bucket;
 use crate::coordinator::Coordinator;
 use crate::coordinator::session::ActiveSession;
 use crate::coordinator::session_tokens::check_token_size;
 use crate::key_location::KeyLocation;
-use crate::typed::longest_value;
+use crate::typed;
 
 /// The form of [`ListEffect::replies`]: the encoded replies for the client, and the dependencies that its session inherits from
 /// the value which the list has seen. A repeat needs both.
@@ -27,6 +27,7 @@ pub(super) struct ValidatedList {
     operations: Vec<TypedOp>,
     /// The cluster time at which the list was received, in milliseconds since the Unix epoch. A time to live starts then.
     now_ms: u64,
+    bucket: Arc<Bucket>,
     value_bytes_max: usize,
     session: Option<Box<ActiveSession>>,
     coordinator: Arc<Coordinator>,
@@ -36,22 +37,17 @@ impl RegisterService {
     pub(super) fn validate_list(
         &self,
         location: &KeyLocation,
-        encoded: &[u8],
+        operations: Vec<TypedOp>,
         session: Option<Box<ActiveSession>>,
     ) -> Result<ValidatedList, ErrorResponse> {
-        let operations: Vec<TypedOp> = codec::decode(encoded)
-            .map_err(|error| ErrorResponse::invalid(format!("cannot decode the operations: {error}")))?;
-        check_operations(&operations, &location.bucket.name, location.bucket.kind, false)?;
-        let node_limit = self.config.limits.value_bytes;
-        operations
-            .iter()
-            .try_for_each(|operation| location.check_value(longest_value(operation), node_limit))?;
         let cluster_time = &self.context.cluster_time;
-        let has_ttl = operations.iter().any(|operation| matches!(operation.expiry(), Some(Expiry::After(_))));
+        let has_ttl =
+            operations.iter().any(|operation| operation.expiry().is_some_and(|it| it != Expiry::Never));
         Ok(ValidatedList {
             operations,
             now_ms: if has_ttl { cluster_time.time_for_expiry_ms()? } else { cluster_time.now_ms() },
-            value_bytes_max: location.value_limit(node_limit),
+            bucket: location.bucket.clone(),
+            value_bytes_max: location.value_limit(self.config.limits.value_bytes),
             session,
             coordinator: self.coordinator.clone(),
         })
@@ -72,16 +68,15 @@ impl ValidatedList {
     }
 
     fn apply_to_value(&self, state: &RegisterState, dependencies: Bytes) -> (Option<RegisterWrite>, Bytes) {
-        let (value, expires_at_ms) = state.current().map(|it| (it.value, it.expires_at_ms)).unzip();
-        let ttl = expires_at_ms.flatten().map(|time_ms| Ttl::of_existing(self.now_ms, time_ms));
-        let mut draft = StringDraft::new(value, ttl, self.now_ms).with_value_limit(self.value_bytes_max);
-        let replies = Vec::from_iter(self.operations.iter().map(|operation| draft.apply(operation)));
-        let write = draft.into_write().map(|(value, expiry)| RegisterWrite {
-            value,
-            expires_at_ms: expiry.time_ms(self.now_ms),
+        let mut key = register_key(state.current(), self.now_ms);
+        let applied =
+            typed::apply(&mut key, &self.bucket, self.value_bytes_max, self.operations.iter().cloned());
+        let write = applied.has_written_string.then(|| RegisterWrite {
+            value: key.get(&EntryName::String),
+            expires_at_ms: key.expires_at_ms(),
             dependencies,
         });
-        (write, codec::encode(&replies))
+        (write, codec::encode(&applied.replies))
     }
 
     /// Returns the dependencies that the session inherits, and those that its write stores. A list counts as a read and then a write.
@@ -93,6 +88,12 @@ impl ValidatedList {
         check_token_size(self.coordinator.session_tokens.seal(&mut session).len())?;
         Ok([inherited, session.dependencies()])
     }
+}
+
+/// Returns the key on which the operations of a register with the value `current` run.
+pub(super) fn register_key(current: Option<RegisterValue>, now_ms: u64) -> TypedKey {
+    let (value, expires_at_ms) = current.map(|current| (current.value, current.expires_at_ms)).unzip();
+    typed::string_key(value, expires_at_ms.flatten(), now_ms)
 }
 
 /// Returns the encoded replies of a list, and the dependencies that the list's session inherits.

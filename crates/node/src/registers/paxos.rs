@@ -43,11 +43,19 @@ pub(crate) const fn is_paxos_tag(tag: u64) -> bool {
     tag & PAXOS_TAG_BIT != 0
 }
 
+/// The parts of a client's change that the proposer needs in each round.
+#[derive(Default)]
+pub(super) struct ChangeDetails {
+    /// Present if the operation is a list.
+    pub(super) list: Option<Box<ValidatedList>>,
+    /// The ordering time after which no round may apply the change.
+    pub(super) deadline_ms: Option<u64>,
+}
+
 /// The callback that receives an operation's result.
 struct Completion {
     on_done: Box<dyn FnOnce(ProposerResult) + Send>,
-    /// Present if the operation is a list.
-    list: Option<Box<ValidatedList>>,
+    details: ChangeDetails,
 }
 
 impl fmt::Debug for Completion {
@@ -112,7 +120,11 @@ impl ProposerDriver<RegisterKey, Completion> for ProposerContext<'_> {
     }
 
     fn evaluate(&self, completion: &Completion, state: &RegisterState) -> ListEffect {
-        completion.list.as_ref().map(|list| list.evaluate(state)).unwrap_or_default()
+        completion.details.list.as_ref().map(|list| list.evaluate(state)).unwrap_or_default()
+    }
+
+    fn is_late(&self, completion: &Completion) -> bool {
+        self.context.cluster_time.check_deadline(completion.details.deadline_ms).is_err()
     }
 
     fn broadcast(
@@ -172,18 +184,17 @@ impl PaxosDriver {
         drop(self.proposer.lock().take());
     }
 
-    /// Starts an operation. `on_done` is called by `deadline`, unless the node stops first. `list` must be present if the
-    /// operation is a list.
+    /// Starts an operation. `on_done` is called by `deadline`, unless the node stops first.
     pub(super) fn propose(
         self: &Arc<Self>,
         key: RegisterKey,
         operation: RegisterOperation,
-        list: Option<Box<ValidatedList>>,
+        details: ChangeDetails,
         deadline: Instant,
         on_done: impl FnOnce(ProposerResult) + Send + 'static,
     ) {
         let deadline = OperationDeadline::Request(deadline - self.origin);
-        let completion = Completion { on_done: Box::new(on_done), list };
+        let completion = Completion { on_done: Box::new(on_done), details };
         self.run_step(|proposer, step| proposer.submit(key, operation, deadline, completion, step));
     }
 
@@ -195,7 +206,10 @@ impl PaxosDriver {
     ) -> Option<RegisterOutcome> {
         let (sender, receiver) = oneshot::channel();
         let deadline = OperationDeadline::Transfer(self.origin.elapsed() + TRANSFER_RETRY_TIME);
-        let completion = Completion { on_done: Box::new(|result| drop(sender.send(result))), list: None };
+        let completion = Completion {
+            on_done: Box::new(|result| drop(sender.send(result))),
+            details: ChangeDetails::default(),
+        };
         self.run_step(|proposer, step| proposer.submit(key, operation, deadline, completion, step));
         match receiver.await.ok()? {
             ProposerResult::Decided(outcome, _) => Some(outcome),

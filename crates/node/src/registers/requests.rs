@@ -4,19 +4,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_consensus::register::ProposerResult;
-use chinwag_protocol::register::{
-    RegisterList, RegisterOperation, RegisterOutcome, RegisterRequest, RegisterResponse, RegisterUpdate,
+use chinwag_consensus::register::{ProposerResult, RegisterList, RegisterOperation, RegisterUpdate};
+use chinwag_protocol::codec;
+use chinwag_protocol::register::{Expectation, OperationId, RegisterOutcome, RegisterResponse};
+use chinwag_protocol::typed::{Expiry, TypedOp, TypedReply, TypedResult};
+use chinwag_protocol::wire::{
+    ErrorCode, ErrorResponse, KeyRequest, PlainWrite, ReadSelection, Response, WriteBasis, WriteIdentity,
+    WriteRequest,
 };
-use chinwag_protocol::stall::WriteScope;
-use chinwag_protocol::typed::Expiry;
-use chinwag_protocol::wire::{ErrorCode, ErrorResponse, Response};
 use chinwag_storage::RegisterKey;
 use chinwag_topology::QuorumRule;
 use tokio::time::{Instant, sleep};
 
 use super::RegisterService;
-use super::lists::{ValidatedList, split_replies};
+use super::lists::{register_key, split_replies};
+use super::paxos::ChangeDetails;
+use crate::buckets::Bucket;
 use crate::cluster::RESEND_PAUSE;
 use crate::cluster::view::ClusterView;
 use crate::coordinator::hot_keys::KeyUse;
@@ -25,6 +28,7 @@ use crate::coordinator::session::ActiveSession;
 use crate::coordinator::session_tokens::check_token_size;
 use crate::key_location::KeyLocation;
 use crate::reply::ClientReply;
+use crate::typed;
 
 /// The maximum time by which an operation id may lie in the future: a thousand years, more than any wrong
 /// clock. The bound ensures that later ids can still exceed it.
@@ -34,7 +38,39 @@ const ID_AHEAD_MAX_MS: u64 = 1000 * 365 * 86_400_000;
 struct ValidatedRequest {
     location: KeyLocation,
     session: Option<Box<ActiveSession>>,
-    list: Option<Box<ValidatedList>>,
+    operation: RegisterOperation,
+    details: ChangeDetails,
+    /// The size of the values in a change.
+    written_bytes: usize,
+    replies: PendingReplies,
+}
+
+/// The replies that follow from an outcome. Only those of a list that changes the register are part of the register's state.
+enum PendingReplies {
+    None,
+    OfPlainSet,
+    OfReads { operations: Vec<TypedOp>, condition: Option<Expectation> },
+}
+
+impl PendingReplies {
+    fn add_to(self, outcome: RegisterOutcome, bucket: &Bucket, now_ms: u64) -> RegisterOutcome {
+        let replied =
+            |version, replies: Vec<TypedResult>| RegisterOutcome::Replied(version, codec::encode(&replies));
+        match (self, outcome) {
+            (Self::OfPlainSet, RegisterOutcome::Applied(version)) => {
+                replied(Some(version), vec![Ok(TypedReply::Integer(1))])
+            }
+            (Self::OfReads { condition: Some(condition), .. }, RegisterOutcome::Found(current))
+                if !condition.is_met_by(current.as_ref()) =>
+            {
+                RegisterOutcome::Mismatch(current)
+            }
+            (Self::OfReads { operations, .. }, RegisterOutcome::Found(current)) => {
+                replied(None, typed::answer(register_key(current, now_ms), bucket, &operations))
+            }
+            (_, outcome) => outcome,
+        }
+    }
 }
 
 /// Returns the error for an operation that timed out. `code` tells whether the operation may have been
@@ -47,7 +83,7 @@ pub(super) fn no_majority(code: ErrorCode) -> ErrorResponse {
 impl RegisterService {
     /// Runs an operation on a register as its proposer. If only failed connections prevent a majority, first waits for
     /// up to half of the timeout. The other half leaves the client time to try another node.
-    pub(crate) fn handle_client_request(self: &Arc<Self>, request: RegisterRequest, reply: ClientReply) {
+    pub(crate) fn handle_client_request(self: &Arc<Self>, request: KeyRequest, reply: ClientReply) {
         if !self.lacks_only_connections(&request) {
             return self.propose(request, reply);
         }
@@ -62,9 +98,10 @@ impl RegisterService {
     }
 
     /// Returns true if this node cannot reach a majority of the acceptors, although gossip considers a majority alive.
-    fn lacks_only_connections(&self, request: &RegisterRequest) -> bool {
+    fn lacks_only_connections(&self, request: &KeyRequest) -> bool {
         let view = self.peers.view();
-        view.locate(request.bucket.as_deref(), &request.key).is_ok_and(|location| {
+        let (bucket, key) = request.target();
+        view.locate(bucket, key).is_ok_and(|location| {
             let alive = view
                 .placement(location.group)
                 .read_replicas()
@@ -75,100 +112,126 @@ impl RegisterService {
         })
     }
 
-    fn propose(self: &Arc<Self>, mut request: RegisterRequest, reply: ClientReply) {
-        let is_read = request.operation == RegisterOperation::Read;
+    fn propose(self: &Arc<Self>, request: KeyRequest, reply: ClientReply) {
+        let is_read = matches!(request, KeyRequest::Read(_));
         let deadline = reply.deadline();
-        let validated = self.validate(&mut request, deadline.arrived_at);
         let respond = move |this: &Self, decided: Result<RegisterResponse, ErrorResponse>| {
             let outcomes = &this.coordinator.outcomes;
             let outcome = if is_read { &outcomes.register_reads } else { &outcomes.register_changes };
             outcome.respond(reply, decided.map(Response::Register));
         };
-        match validated {
-            Err(error) => respond(self, Err(error)),
-            Ok(ValidatedRequest { location, session, list }) => {
-                let key = RegisterKey::new(location.group, &location.key);
-                let this = self.clone();
-                let written_bytes = match &request.operation {
-                    RegisterOperation::RegisterUpdate(update) => update.value.as_ref().map_or(0, Bytes::len),
-                    RegisterOperation::Apply(list) => list.operations.len(),
-                    _ => 0,
-                };
-                let on_done = move |result| {
-                    let response = this.build_response(&location, result, session);
-                    let bytes = match response.as_ref().map(|response| &response.outcome) {
-                        Ok(RegisterOutcome::Found(Some(found))) => found.value.len(),
-                        _ => written_bytes,
-                    };
-                    this.coordinator.record_cost(&location, KeyUse::of_register(bytes), deadline);
-                    respond(&this, response);
-                };
-                self.paxos.propose(key, request.operation, list, deadline.end(), on_done);
-            }
-        }
+        let ValidatedRequest { location, session, operation, details, written_bytes, replies } =
+            match self.validate(request, deadline.arrived_at) {
+                Ok(validated) => validated,
+                Err(error) => return respond(self, Err(error)),
+            };
+        let key = RegisterKey::new(location.group, &location.key);
+        let this = self.clone();
+        let on_done = move |result| {
+            let response = this.build_response(&location, result, session);
+            let bytes = match response.as_ref().map(|response| &response.outcome) {
+                Ok(RegisterOutcome::Found(Some(found))) => found.value.len(),
+                _ => written_bytes,
+            };
+            this.coordinator.record_cost(&location, KeyUse::of_register(bytes), deadline);
+            let with_replies = |response: RegisterResponse| RegisterResponse {
+                outcome: replies.add_to(response.outcome, &location.bucket, response.now_ms),
+                ..response
+            };
+            respond(&this, response.map(with_replies));
+        };
+        self.paxos.propose(key, operation, details, deadline.end(), on_done);
     }
 
-    /// Validates a request before anything is sent, and attaches the dependencies and the expiry time to a change.
-    fn validate(
-        &self,
-        request: &mut RegisterRequest,
-        began: Instant,
-    ) -> Result<ValidatedRequest, ErrorResponse> {
+    /// Validates a request before anything is sent.
+    fn validate(&self, request: KeyRequest, arrived_at: Instant) -> Result<ValidatedRequest, ErrorResponse> {
         let view = self.peers.view();
-        let location = view.locate(request.bucket.as_deref(), &request.key)?;
-        if !location.bucket.kind.has_registers() {
-            return Err(ErrorResponse::wrong_kind(format!(
-                "register operations are not supported in bucket {:?}, which is of kind {}",
-                location.bucket.name, location.bucket.kind
-            ))
-            .with_hint(
-                "use get and put, or create a register bucket with `chinwag bucket create NAME --kind \
-                 register`",
-            ));
+        let (bucket, key) = request.target();
+        let location = view.locate(bucket, key)?;
+        location.check_is_register(true)?;
+        let token = match &request {
+            KeyRequest::Read(read) => read.session.as_ref(),
+            KeyRequest::Write(write) => write.session.as_ref(),
+            KeyRequest::Resolve { .. } => None,
+        };
+        let mut validated = ValidatedRequest {
+            location,
+            session: token
+                .map(|token| self.coordinator.session_tokens.open(token).map(Box::new))
+                .transpose()?,
+            operation: RegisterOperation::Read,
+            details: ChangeDetails::default(),
+            written_bytes: 0,
+            replies: PendingReplies::None,
+        };
+        match request {
+            KeyRequest::Read(read) => {
+                validated.location.check_read(&read.selection)?;
+                if let ReadSelection::Replies { operations, condition } = read.selection {
+                    validated.replies = PendingReplies::OfReads { operations, condition };
+                }
+            }
+            KeyRequest::Write(write) => self.validate_change(write, arrived_at, &mut validated)?,
+            KeyRequest::Resolve { id, .. } => {
+                validated.operation = RegisterOperation::Resolve(self.check_id(id)?)
+            }
         }
-        let session = request
-            .session
-            .as_ref()
-            .map(|token| self.coordinator.session_tokens.open(token).map(Box::new))
-            .transpose()?;
-        let mut list = None;
-        match &mut request.operation {
-            RegisterOperation::RegisterUpdate(RegisterUpdate { id, .. })
-            | RegisterOperation::Apply(RegisterList { id, .. })
-            | RegisterOperation::Resolve(id)
-                if (id.created_at_us / 1000).saturating_sub(self.context.cluster_time.now_ms())
-                    > ID_AHEAD_MAX_MS =>
-            {
-                return Err(ErrorResponse::invalid("invalid operation id: its timestamp is in the future")
-                    .with_hint("pass the id exactly as an earlier attempt returned it"));
-            }
-            RegisterOperation::RegisterUpdate(change) => {
-                location.check_value(change.value.as_ref(), self.config.limits.value_bytes)?;
-                self.context.stalls.check(WriteScope::of_register_change(change.expect.as_ref()), began)?;
-                let cluster_time = &self.context.cluster_time;
-                change.expires_at_ms = request.expiry.time_ms(match request.expiry {
-                    Expiry::After(_) => cluster_time.time_for_expiry_ms()?,
-                    Expiry::Never | Expiry::AtMs(_) => cluster_time.now_ms(),
-                });
-                change.dependencies = session.as_ref().map_or_else(Bytes::new, |it| it.dependencies());
-            }
-            RegisterOperation::Apply(change) => {
-                self.context.stalls.check(WriteScope::of_register_list(change.expect.as_ref()), began)?;
-                list = Some(Box::new(self.validate_list(&location, &change.operations, session.clone())?));
-            }
-            RegisterOperation::GarbageCollect
-            | RegisterOperation::Expire
-            | RegisterOperation::ForgetReplies(_) => {
-                return Err(ErrorResponse::invalid("clients cannot request garbage collection of registers"));
-            }
-            RegisterOperation::Read | RegisterOperation::Resolve(_) => {}
-        }
+        let location = &validated.location;
         self.topology.check_not_lost(location.group)?;
-        self.check_majority(&view, &location)?;
+        self.check_majority(&view, location)?;
         if !view.is_primary(location.group, self.peers.me) {
             self.coordinator.non_primary_requests.increment();
         }
-        Ok(ValidatedRequest { location, session, list })
+        Ok(validated)
+    }
+
+    /// Makes `write` the operation of `validated`, with the session's dependencies and the expiry time.
+    fn validate_change(
+        &self,
+        write: WriteRequest,
+        arrived_at: Instant,
+        validated: &mut ValidatedRequest,
+    ) -> Result<(), ErrorResponse> {
+        let ValidatedRequest { location, session, operation, details, written_bytes, replies } = validated;
+        let (id, acked_before_us) = match write.identity {
+            Some(WriteIdentity::Operation { id, acked_before_us }) => (self.check_id(id)?, acked_before_us),
+            Some(WriteIdentity::KeyedOperation(id)) => (self.check_id(id)?, RegisterUpdate::KEYED),
+            Some(WriteIdentity::IdempotencyKey(_)) | None => return Err(location.register_error()),
+        };
+        location.check_write(&write, self.config.limits.value_bytes)?;
+        let cluster_time = &self.context.cluster_time;
+        self.context.stalls.check(write.scope(), arrived_at)?;
+        cluster_time.check_deadline(write.deadline_ms)?;
+        details.deadline_ms = write.deadline_ms;
+        *written_bytes = write.operations.iter().filter_map(typed::longest_value).map(Bytes::len).sum();
+        let expect = match &write.basis {
+            Some(WriteBasis::Condition(condition)) => Some(condition.clone()),
+            Some(WriteBasis::Context(_)) | None => None,
+        };
+        let Some(PlainWrite { value, expiry }) = write.as_plain_write() else {
+            details.list = Some(self.validate_list(location, write.operations, session.clone())?.into());
+            *operation = RegisterOperation::Apply(RegisterList { id, acked_before_us, expect });
+            return Ok(());
+        };
+        let expiry = expiry.unwrap_or(Expiry::Never);
+        let expires_at_ms = expiry.time_ms(match expiry {
+            Expiry::After(_) => cluster_time.time_for_expiry_ms()?,
+            Expiry::Never | Expiry::AtMs(_) => cluster_time.now_ms(),
+        });
+        let dependencies = session.as_ref().map_or_else(Bytes::new, |session| session.dependencies());
+        let value = value.cloned();
+        let update = RegisterUpdate { id, acked_before_us, expect, value, expires_at_ms, dependencies };
+        *operation = RegisterOperation::RegisterUpdate(update);
+        *replies = if write.wants_replies { PendingReplies::OfPlainSet } else { PendingReplies::None };
+        Ok(())
+    }
+
+    fn check_id(&self, id: OperationId) -> Result<OperationId, ErrorResponse> {
+        if (id.created_at_us / 1000).saturating_sub(self.context.cluster_time.now_ms()) > ID_AHEAD_MAX_MS {
+            return Err(ErrorResponse::invalid("invalid operation id: its timestamp is in the future")
+                .with_hint("pass the id exactly as an earlier attempt returned it"));
+        }
+        Ok(id)
     }
 
     /// Rejects a request early if no majority of acceptors is reachable. Its outcome is then certain, and the

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
 
-use chinwag_protocol::wire::{Request, RequestHandler, Response};
+use chinwag_protocol::wire::{KeyRequest, ReadSelection, Request, RequestHandler, Response};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -40,7 +40,8 @@ impl InProcessHandler {
         let deadline = Deadline::new(Instant::now(), request.timeout_ms());
         let mut ticket = gate.ticket(deadline, Some(gate.in_process_memory.charge(0)));
         // The response to a client in this process needs no memory of the node, so only the replicas of a get can find none.
-        if matches!(request, Request::Get { .. }) {
+        if matches!(&request, Request::Key(KeyRequest::Read(read)) if read.selection != ReadSelection::Register)
+        {
             ticket.read = RepeatableRead::new(&request, &self.service);
         }
         let reply = ClientReply::InProcess { sender, ticket };
@@ -90,6 +91,10 @@ impl RequestHandler for InProcessHandler {
 
     fn new_group(self: Arc<Self>) -> Option<Arc<dyn RequestHandler>> {
         Some(Arc::new(GroupHandler(self, Arc::default())))
+    }
+
+    fn ordering_time_ms(&self) -> Option<u64> {
+        self.service.context.cluster_time.ordering_time_ms()
     }
 }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chinwag_protocol::wire::{ErrorResponse, PutRequest, Request};
+use chinwag_protocol::wire::{ErrorResponse, Request};
 use chinwag_storage::EngineRead;
 use tokio::time::timeout_at;
 use tracing::Instrument as _;
@@ -18,12 +18,9 @@ use crate::prefetch::ParkedRequest;
 
 impl NodeService {
     pub(super) fn park_client_request(&self, request: &Request) -> Option<ParkedRequest> {
-        match request {
-            Request::Get { bucket, key, .. } | Request::Put(PutRequest { bucket, key, .. }) => {
-                self.park_by_name(bucket.as_deref(), key)
-            }
-            _ => None,
-        }
+        let Request::Key(request) = request else { return None };
+        let (bucket, key) = request.target();
+        self.park_by_name(bucket, key)
     }
 
     pub(super) fn park_peer_request(&self, request: &PeerRequest) -> Option<ParkedRequest> {
@@ -31,9 +28,7 @@ impl NodeService {
         match request {
             _ if !prefetcher.is_active() => None,
             PeerRequest::Read { key, .. }
-            | PeerRequest::SessionRead { key, .. }
             | PeerRequest::BoundedRead { read: BoundedRead { key, .. }, .. }
-            | PeerRequest::BoundedSessionRead { read: BoundedRead { key, .. }, .. }
             | PeerRequest::Write { key, .. }
             | PeerRequest::WriteDelta { key, .. } => prefetcher.park(&key.key, self.store.slow_reads(key)),
             PeerRequest::Register { key, .. } => self.registers.acceptor.park(key),
@@ -45,7 +40,8 @@ impl NodeService {
         if !self.context.prefetcher.is_active() {
             return None;
         }
-        let location = self.peers.view().locate(bucket, key).ok()?;
+        let location =
+            self.peers.view().locate(bucket, key).ok().filter(|it| !it.bucket.kind.has_registers())?;
         self.context.prefetcher.park(&location.key.key, self.slow_reads(&location))
     }
 

@@ -8,7 +8,7 @@ use std::vec::Drain;
 use bytes::Bytes;
 use chinwag_membership::NodeId;
 use chinwag_protocol::socket::canonical;
-use chinwag_protocol::wire::PutRequest;
+use chinwag_protocol::wire::WriteRequest;
 use chinwag_storage::IncomingState;
 use chinwag_topology::EpochTag;
 use tokio::time::Instant;
@@ -16,13 +16,13 @@ use tracing::Instrument;
 
 use super::NodeService;
 use crate::cluster::gossip::PushPullOutcome;
-use crate::cluster::links::LinkCheck;
 use crate::cluster::time_sync;
 use crate::cluster::wire::{PeerRequest, PeerResponse, ScanRequest};
 use crate::coordinator::StalenessCounts;
 use crate::coordinator::outcomes::Responder;
 use crate::gate::{Deadline, QueuedRequest, REQUEST_OVERHEAD_BYTES, SLOW_DISK};
 use crate::prefetch::ParkedRequest;
+use crate::previous_release;
 use crate::registers::state_transfer;
 use crate::repair::{anti_entropy, reclamation};
 use crate::reply::{ReplyBatch, ReplyHandle};
@@ -54,12 +54,12 @@ impl NodeService {
         let is_refused = self.peers.is_refused(&replies.stream.connection);
         for received in batch {
             let ReceivedRequest { ref frame, arrived_at, .. } = received;
-            let request = replies.decode(&frame.body)?;
+            let request = replies.decode(&frame.body, previous_release::decode_peer_request)?;
             let deadline = Deadline::of_replica_request(arrived_at);
             let rejection =
                 if is_refused { refusal(&request) } else { self.overload_response(&request, deadline) };
             if let Some(rejection) = rejection {
-                replies.stream.send_error(frame.call, &rejection);
+                replies.stream.send(frame.call, &rejection);
                 continue;
             }
             if request.is_foreground() {
@@ -81,7 +81,7 @@ impl NodeService {
     /// Passes a forwarded put to the gate's queue, where the put waits like that of a client.
     fn submit_forwarded_put(
         &self,
-        (put, epoch_tag, forwarder): (PutRequest, EpochTag, NodeId),
+        (put, epoch_tag, forwarder): (WriteRequest, EpochTag, NodeId),
         received: &ReceivedRequest,
         replies: &mut ReplyBatch<'_>,
     ) {
@@ -93,7 +93,7 @@ impl NodeService {
         reply.release_permit();
         let admitted = match reply.ticket.memory {
             None => Err(self.listeners.gate.reject_for_memory()),
-            Some(_) if received.was_unread => self.context.stalls.check_unread(put.mutation.write_scope()),
+            Some(_) if received.was_unread => self.context.stalls.check_unread(put.scope()),
             Some(_) => Ok(()),
         };
         let request = QueuedRequest::Forwarded { put, epoch_tag, forwarder, reply };
@@ -115,11 +115,11 @@ impl NodeService {
         let mut reply = defer_with_memory(replies, &received, deadline);
         let fits = |backlog| Instant::now() + backlog <= deadline.latest_start();
         if reply.ticket.memory.is_none() || !self.context.prefetcher.request_backlog().is_some_and(fits) {
-            return respond(reply, &PeerResponse::failed(SLOW_DISK));
+            return reply.send(&PeerResponse::failed(SLOW_DISK));
         }
         self.resume_after_prefetch(parked, deadline, move |node, is_loaded| {
             if !is_loaded {
-                respond(reply, &PeerResponse::failed(SLOW_DISK));
+                reply.send(&PeerResponse::failed(SLOW_DISK));
             } else if let Some(mut replies) = reply.take_batch() {
                 node.dispatch_peer_request(request, &received, &mut replies);
             }
@@ -152,28 +152,23 @@ impl NodeService {
     ) {
         let call = received.frame.call;
         let stream = replies.stream;
-        let send = |response| stream.send(call, &response, PeerResponse::unsent);
+        let send = |response| stream.send(call, &response);
         let safe_times = &self.coordinator.safe_times;
         let mut reply = || replies.defer(call, Deadline::of_replica_request(received.arrived_at), None);
         match request {
-            PeerRequest::Read { key, epoch_tag, options, known_hash, trace } => {
-                send(self.replica_handler.handle_read(&key, epoch_tag, options, None, known_hash, trace));
-            }
-            PeerRequest::SessionRead { key, epoch_tag, options, known_hash, trace, dependencies } => {
+            PeerRequest::Read { key, epoch_tag, options, known_hash, trace, dependencies } => {
+                let dependencies = dependencies.as_ref();
                 send(self.replica_handler.handle_read(
                     &key,
                     epoch_tag,
                     options,
-                    Some(&dependencies),
+                    dependencies,
                     known_hash,
                     trace,
                 ));
             }
-            PeerRequest::BoundedRead { epoch_tag, read } => {
-                send(safe_times.handle_read(epoch_tag, &read, None))
-            }
-            PeerRequest::BoundedSessionRead { epoch_tag, read, dependencies } => {
-                send(safe_times.handle_read(epoch_tag, &read, Some(&dependencies)));
+            PeerRequest::BoundedRead { epoch_tag, read, dependencies } => {
+                send(safe_times.handle_read(epoch_tag, &read, dependencies.as_ref()));
             }
             PeerRequest::ChangedClocks(request) => send(safe_times.handle_clock_request(request)),
             PeerRequest::Write { key, epoch_tag, state, hint_for, trace } => {
@@ -271,15 +266,9 @@ impl NodeService {
             }),
             PeerRequest::Acknowledgements(reads) => self
                 .spawn_handler(reply(), async move |node| node.coordinator.report_acknowledgements(&reads)),
-            PeerRequest::Links => self.spawn_handler(reply(), async |node| {
-                PeerResponse::Links(node.peers.report_links(LinkCheck::Probe).await)
+            PeerRequest::Links(check) => self.spawn_handler(reply(), async move |node| {
+                PeerResponse::Links(node.peers.report_links(check).await)
             }),
-            PeerRequest::LastMeasuredLinks => self.spawn_handler(reply(), async |node| {
-                PeerResponse::Links(node.peers.report_links(LinkCheck::LastMeasured).await)
-            }),
-            PeerRequest::Reserved | PeerRequest::Origin { .. } => {
-                send(PeerResponse::failed("this release no longer serves the request"))
-            }
             PeerRequest::InitState => send(PeerResponse::InitState(self.topology.init_state())),
             PeerRequest::LostReplicas => send(PeerResponse::LostReplicas(self.topology.lost_replicas())),
             PeerRequest::AcceptLostGroups(groups) => self.spawn_handler(reply(), async move |node| {
@@ -315,7 +304,7 @@ impl NodeService {
         let context = self.context.clone();
         let task = async move {
             if let Some(response) = context.run_until_cancelled(response).await {
-                respond(reply, &response);
+                reply.send(&response);
             }
         };
         self.context.tasks.spawn(task.in_current_span());
@@ -341,7 +330,7 @@ impl NodeService {
     /// Coordinates a put on behalf of a peer, after any wait for the disk.
     pub(super) fn handle_forwarded_put(
         self: &Arc<Self>,
-        put: PutRequest,
+        put: WriteRequest,
         epoch_tag: EpochTag,
         forwarder: NodeId,
         reply: ReplyHandle,
@@ -349,14 +338,14 @@ impl NodeService {
         let parked = self.park_by_name(put.bucket.as_deref(), &put.key);
         self.start_after_prefetch(parked, reply.ticket.deadline, move |node, started| match started {
             Ok(()) => node.coordinate_for_peer(put, epoch_tag, forwarder, reply),
-            Err(error) => respond(reply, &PeerResponse::Coordinated(Err(error))),
+            Err(error) => reply.send(&PeerResponse::Coordinated(Err(error))),
         });
     }
 
     /// Coordinates a put if its forwarder has the same configuration.
     fn coordinate_for_peer(
         &self,
-        put: PutRequest,
+        put: WriteRequest,
         epoch_tag: EpochTag,
         forwarder: NodeId,
         reply: ReplyHandle,
@@ -364,9 +353,9 @@ impl NodeService {
         let view = self.peers.view();
         let location = view.locate(put.bucket.as_deref(), &put.key);
         let epoch_matches = location.is_ok_and(|location| view.epoch_tag(location.group) == epoch_tag);
-        match self.replica_handler.write_rejection(put.mutation.is_delete()) {
-            _ if !epoch_matches => respond(reply, &PeerResponse::EpochMismatch),
-            Some(rejection) => respond(reply, &rejection),
+        match self.replica_handler.write_rejection(put.is_delete()) {
+            _ if !epoch_matches => reply.send(&PeerResponse::EpochMismatch),
+            Some(rejection) => reply.send(&rejection),
             None => self.coordinator.put(put, Responder::Peer { reply, forwarder }),
         }
     }
@@ -376,14 +365,11 @@ impl NodeService {
         let this = self.clone();
         let task = async move {
             match this.peers.handle_push_pull(from, bytes).await {
-                PushPullOutcome::Reply(bytes) => respond(reply, &PeerResponse::Membership(bytes)),
+                PushPullOutcome::Reply(bytes) => reply.send(&PeerResponse::Membership(bytes)),
                 PushPullOutcome::NoReply => {
-                    respond(
-                        reply,
-                        &PeerResponse::failed(
-                            "the node is shutting down or has rejected the membership exchange",
-                        ),
-                    );
+                    reply.send(&PeerResponse::failed(
+                        "the node is shutting down or has rejected the membership exchange",
+                    ));
                 }
                 PushPullOutcome::Malformed => reply.close_for_protocol_error(),
             }
@@ -402,12 +388,7 @@ fn defer_with_memory(
     replies.defer(received.frame.call, deadline, memory)
 }
 
-/// Sends a response to a peer.
-pub(super) fn respond(reply: ReplyHandle, response: &PeerResponse) {
-    reply.send(response, PeerResponse::unsent);
-}
-
 /// Returns a callback that sends its argument as the response to a peer.
 fn responder(reply: ReplyHandle) -> impl FnOnce(PeerResponse) + Send + 'static {
-    move |response| respond(reply, &response)
+    move |response| reply.send(&response)
 }

@@ -46,19 +46,20 @@ impl NodeService {
         value: &SavedValue,
         now_ms: u64,
     ) -> Result<(), ErrorResponse> {
+        let node_limit = self.config.limits.value_bytes;
         match value {
-            SavedValue::Siblings(values) => self.coordinator.validate_siblings(location, values),
+            SavedValue::Siblings(values) => {
+                location.check_siblings(&Vec::from_iter(values.iter().map(|(value, _)| value)), node_limit)
+            }
             SavedValue::Lww(value, _) | SavedValue::Register(value) => {
-                location.check_value(Some(value), self.config.limits.value_bytes)
+                location.check_value(value, node_limit)
             }
             SavedValue::Typed(value, expiry) => {
                 let operations = value.clone().into_assignment(*expiry);
-                self.coordinator.validate_operations(location, &operations)?;
-                let replies = typed::apply(
-                    &mut TypedKey::at(&KeyState::default(), now_ms),
-                    &location.bucket,
-                    operations,
-                );
+                location.check_list(&operations, node_limit)?;
+                let key = &mut TypedKey::at(&KeyState::default(), now_ms);
+                let replies =
+                    typed::apply(key, &location.bucket, location.value_limit(node_limit), operations).replies;
                 replies
                     .into_iter()
                     .try_for_each(|reply| reply.map(drop))

@@ -307,6 +307,12 @@ impl StatusSnapshot<'_> {
         if self.newest.members().is_empty() {
             return vec!["this node is waiting to join a cluster".to_owned()];
         }
+        if self.newest.needs_migration() {
+            return vec![
+                "the cluster comes from an earlier release, and migrates once all members have started"
+                    .to_owned(),
+            ];
+        }
         let is_rebalancing = self.newest.is_rebalancing();
         let mut in_progress =
             Vec::from_iter(is_rebalancing.then(|| "partitions are moving to their new owners".to_owned()));

@@ -1,6 +1,7 @@
 //! The connection pool for requests to peers. Connections are opened on demand and reused, and each has a few
 //! long-lived framed streams.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -13,6 +14,7 @@ use chinwag_protocol::frame::{
 use chinwag_protocol::socket::canonical;
 use chinwag_protocol::tls::{DialError, HandshakeMismatch, certificate_rejection};
 use chinwag_protocol::{PeerCluster, codec, protocol_level};
+use chinwag_topology::ClusterVersion;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -21,6 +23,7 @@ use tracing::Instrument;
 
 use crate::context::TaskGroup;
 use crate::counters::QueueHighWaterMarks;
+use crate::previous_release;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::live_peers::LivePeers;
 use crate::transport::serve::OPENING_CALL;
@@ -94,16 +97,44 @@ pub(crate) trait RawResponseHandler: std::fmt::Debug + Send + Sync {
 struct ConnectionHandler {
     address: SocketAddr,
     connection: quinn::Connection,
+    is_previous_release: bool,
     handler: Arc<dyn RawResponseHandler>,
 }
 
 impl ResponseListener for ConnectionHandler {
     fn on_response(&self, tag: u64, result: Result<Bytes, CallError>) {
-        self.handler.on_response(
-            tag,
-            result.map_err(|error| from_call_error(self.address, &self.connection, &error)),
-        );
+        let result = result.map_err(|error| from_call_error(self.address, &self.connection, &error));
+        self.handler.on_response(tag, result.map(|body| convert_response(self.is_previous_release, body)));
     }
+}
+
+/// Handles to an open connection, and to one of its streams.
+#[derive(Debug)]
+pub(crate) struct PeerStream {
+    pub(crate) connection: quinn::Connection,
+    pub(crate) caller: Caller,
+    is_previous_release: bool,
+}
+
+/// Returns an encoded request in the form that the peer at `address` knows.
+fn convert_request(
+    address: SocketAddr,
+    is_previous_release: bool,
+    body: &Bytes,
+) -> Result<Cow<'_, Bytes>, PeerConnectionError> {
+    if !is_previous_release {
+        return Ok(Cow::Borrowed(body));
+    }
+    let converted = previous_release::convert_peer_request(body).map(Cow::Owned);
+    converted.ok_or_else(|| PeerConnectionError::Rejected {
+        address,
+        reason: format!("the node must be upgraded to release {}", ClusterVersion::NEWEST),
+    })
+}
+
+/// Returns a peer's encoded response in the form of this release.
+fn convert_response(is_previous_release: bool, body: Bytes) -> Bytes {
+    if is_previous_release { previous_release::convert_peer_response(&body) } else { body }
 }
 
 /// The connections to all peers, by address.
@@ -146,6 +177,7 @@ struct OpenConnection {
     large_requests: Caller,
     transfers: Caller,
     cluster: PeerCluster,
+    is_previous_release: bool,
     opened_at: Instant,
     /// The index of the stream that carried the last request.
     current: usize,
@@ -191,8 +223,13 @@ impl OpenConnection {
     }
 
     /// Returns handles to the connection and to the stream for the next call of `kind`.
-    fn handles(&mut self, kind: CallKind) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
-        Ok((self.connection.clone(), self.next(kind)?.clone()))
+    fn handles(&mut self, kind: CallKind) -> Result<PeerStream, PeerConnectionError> {
+        let caller = self.next(kind)?.clone();
+        Ok(PeerStream {
+            connection: self.connection.clone(),
+            caller,
+            is_previous_release: self.is_previous_release,
+        })
     }
 
     fn is_usable(&self) -> bool {
@@ -237,8 +274,9 @@ impl ConnectionPool {
     ) {
         let kind = kind.with_body(body);
         let enqueue = |open: &mut OpenConnection| {
+            let body = convert_request(address, open.is_previous_release, body).ok()?;
             let caller = open.next(kind).ok()?;
-            caller.send_tagged(tag, deadline, body).ok().map(|()| caller.queued())
+            caller.send_tagged(tag, deadline, &body).ok().map(|()| caller.queued())
         };
         if self.live_peers.contains(address)
             && let Some(Some(queued)) = self.if_open(address, enqueue)
@@ -251,9 +289,11 @@ impl ConnectionPool {
         let sending = async move {
             let sent = match pool.open(address, kind).await {
                 Ok(_) if Instant::now() >= deadline => return,
-                Ok((connection, caller)) => {
-                    let sent = caller.send_tagged(tag, deadline, &body);
-                    sent.map_err(|error| from_call_error(address, &connection, &error))
+                Ok(PeerStream { connection, caller, is_previous_release }) => {
+                    convert_request(address, is_previous_release, &body).and_then(|body| {
+                        let sent = caller.send_tagged(tag, deadline, &body);
+                        sent.map_err(|error| from_call_error(address, &connection, &error))
+                    })
                 }
                 Err(error) => Err(error),
             };
@@ -346,9 +386,12 @@ impl ConnectionPool {
         request: &(impl Serialize + Sync),
     ) -> Result<Bytes, PeerConnectionError> {
         let body = codec::encode(request);
-        let (connection, caller) = self.open(address, kind.with_body(&body)).await?;
+        let PeerStream { connection, caller, is_previous_release } =
+            self.open(address, kind.with_body(&body)).await?;
+        let body = convert_request(address, is_previous_release, &body)?;
         self.queues.request_frames.record(caller.queued() + 1);
-        caller.call(&body).await.map_err(|error| {
+        let response = caller.call(&body).await.map(|body| convert_response(is_previous_release, body));
+        response.map_err(|error| {
             if let Some(rejection) = certificate_rejection(&connection) {
                 self.endpoint.mismatches.record(address, &rejection);
             }
@@ -363,7 +406,7 @@ impl ConnectionPool {
         opening: Bytes,
     ) -> Result<(FrameReader, FrameSender), PeerConnectionError> {
         let not_sent = |reason: String| PeerConnectionError::NotSent { address, reason };
-        let (connection, _) = self.open(address, CallKind::Transfer).await?;
+        let PeerStream { connection, .. } = self.open(address, CallKind::Transfer).await?;
         let (send, recv) = connection.open_bi().await.map_err(|error| not_sent(error.to_string()))?;
         let tap = self.endpoint.message_tap.as_ref().map(|tap| tap.on_stream(&connection, send.id()));
         let (reader, writer, writing) = framed(&connection, send, recv, tap);
@@ -390,7 +433,7 @@ impl ConnectionPool {
         &self,
         address: SocketAddr,
         kind: CallKind,
-    ) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
+    ) -> Result<PeerStream, PeerConnectionError> {
         let opened = self.connect(address, kind).await?;
         if kind.needs_live_peer() && !self.live_peers.contains(address) {
             let opened_at = self.if_open(address, |open| open.opened_at).unwrap_or_else(Instant::now);
@@ -406,11 +449,7 @@ impl ConnectionPool {
 
     /// Returns the connection to `address` and the stream for the next request, and dials if necessary. The
     /// dial continues if the caller is cancelled, so that the next caller finds it finished.
-    async fn connect(
-        &self,
-        address: SocketAddr,
-        kind: CallKind,
-    ) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
+    async fn connect(&self, address: SocketAddr, kind: CallKind) -> Result<PeerStream, PeerConnectionError> {
         if let Some(opened) = self.if_open(address, |open| open.handles(kind)) {
             return opened;
         }
@@ -433,7 +472,7 @@ impl ConnectionPool {
         address: SocketAddr,
         kind: CallKind,
         peer: &PeerConnection,
-    ) -> Result<(quinn::Connection, Caller), PeerConnectionError> {
+    ) -> Result<PeerStream, PeerConnectionError> {
         let mut state = peer.state.lock().await;
         match &*state {
             ConnectionState::Open(open) if open.is_usable() => {}
@@ -473,8 +512,13 @@ impl ConnectionPool {
         };
         self.levels.lock().extend(protocol_level(&connection).map(|level| (address, level)));
         let handler = self.handler.get().cloned();
-        let connection_handler =
-            |handler| ConnectionHandler { address, connection: connection.clone(), handler };
+        let is_previous_release = previous_release::is_spoken_on(&connection);
+        let connection_handler = |handler| ConnectionHandler {
+            address,
+            connection: connection.clone(),
+            is_previous_release,
+            handler,
+        };
         let listener =
             handler.map(|handler| Arc::new(connection_handler(handler)) as Arc<dyn ResponseListener>);
         let mut callers = Vec::new();
@@ -488,6 +532,7 @@ impl ConnectionPool {
         let transfers = callers.remove(STREAMS).with_stall_timeout(STALL_TIMEOUT);
         Ok(OpenConnection {
             cluster: PeerCluster::of(&connection),
+            is_previous_release,
             opened_at: Instant::now(),
             connection,
             large_requests: callers.remove(STREAMS),

@@ -9,7 +9,6 @@ use std::time::Duration;
 use chinwag_protocol::frame::{Arrival, Frame, FrameError, FrameReader};
 use chinwag_protocol::memory::{MemoryCharge, WAIT_MAX};
 use chinwag_protocol::stall::UNREAD_MAX;
-use chinwag_protocol::wire::Response;
 use tokio::time::{Instant, timeout};
 
 use super::endpoint::allow_extra_bytes;
@@ -183,7 +182,7 @@ impl<'a> Inbox<'a> {
         } else {
             self.reader.discard_announced();
             self.stream.frames.wait_for_capacity().await;
-            self.stream.send_error(large.call, &Response::Error(gate.reject_for_memory()));
+            self.stream.reject_client(large.call, gate.reject_for_memory());
         }
     }
 }

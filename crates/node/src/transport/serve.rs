@@ -11,7 +11,6 @@ use bytes::Bytes;
 use chinwag_protocol::auth::{Authorizer, Principal};
 use chinwag_protocol::frame::{Frame, FrameReader, FrameSender, GOODBYE, framed};
 use chinwag_protocol::memory::{MemoryAccount, MemoryCharge, WAIT_MAX};
-use chinwag_protocol::protocol_level;
 use chinwag_protocol::stall::StallDetector;
 use chinwag_protocol::tls::{CLOSE_INVALIDATED, RemoteParty, reject_connection};
 use chinwag_protocol::wire::{ErrorResponse, Request};
@@ -21,9 +20,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
+use crate::cluster_time::ClusterTime;
 use crate::context::TaskGroup;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
 use crate::gate::{Deadline, Gate};
+use crate::previous_release;
 use crate::reply::{ClientReply, ReadRepeater, RepeatableRead, ReplyBatch, ResponseStream};
 use crate::tracer::MessageTap;
 use crate::transport::endpoint::{Endpoint, apply_peer_limits};
@@ -131,6 +132,7 @@ pub(crate) struct ServerContext {
     pub(crate) authorizer: Authorizer,
     pub(crate) gate: Arc<Gate>,
     pub(crate) stalls: Arc<StallDetector>,
+    pub(crate) cluster_time: Arc<ClusterTime>,
     /// Once cancelled, no more requests are read. Responses are still written.
     pub(crate) closing: CancellationToken,
     /// Once cancelled, requests are dropped without a response.
@@ -235,7 +237,8 @@ async fn serve_stream<S: StreamService>(
     let _open = context.streams.token();
     let last_response_bytes = AtomicUsize::new(0);
     let stream = Arc::new(ResponseStream {
-        level: protocol_level(&connection),
+        is_previous_release: previous_release::is_spoken_on(&connection),
+        cluster_time: context.cluster_time.clone(),
         connection,
         frames: writer,
         memory,
@@ -339,7 +342,7 @@ async fn submit_client_requests(
 ) -> Option<()> {
     replies.wait_for_capacity().await;
     for ReceivedRequest { frame, arrived_at, was_unread, mut memory } in batch {
-        let request: Request = replies.decode(&frame.body)?;
+        let request = replies.decode(&frame.body, previous_release::decode_request)?;
         let deadline = Deadline::new(arrived_at, request.timeout_ms());
         let mut admitted = principal.authorize(&request);
         if was_unread {

@@ -21,6 +21,10 @@ fn missing_key() -> TypedKey {
     TypedKey::at(&KeyState::default(), NOW_MS)
 }
 
+fn apply(key: &mut TypedKey, bucket: &Bucket, operations: Vec<TypedOp>) -> Vec<TypedResult> {
+    super::apply(key, bucket, VALUE_BYTES_LIMIT, operations).replies
+}
+
 #[track_caller]
 fn assert_replies<const N: usize>(bucket: &Bucket, steps: [(TypedOp, TypedResult); N]) {
     let (operations, expected): (_, Vec<_>) = steps.into_iter().unzip();
@@ -93,6 +97,59 @@ fn keys_and_responses_are_bounded_in_bytes() {
     let replies = apply(&mut missing_key(), &bucket(), operations);
     let too_large = |&index: &usize| matches!(replies[index], Err(TypedError::TooLarge { .. }));
     assert_eq!(Vec::from_iter((0..replies.len()).filter(too_large)), [2, 10]);
+}
+
+#[test]
+fn members_and_fields_are_read_as_the_earlier_operations_have_left_them() {
+    let contains = |name: &'static str| TypedOp::Contains(name.into());
+    let only_b = TypedReply::Value(Some(TypedValue::Set(["b".into()].into())), None);
+    let not_a_set = TypedError::WrongType { expected: ValueType::Set, found: ValueType::String };
+    assert_replies(
+        &bucket(),
+        [
+            (TypedOp::Count, Ok(Integer(0))),
+            (add("a b"), Ok(Integer(2))),
+            (TypedOp::Count, Ok(Integer(2))),
+            (contains("a"), Ok(Integer(1))),
+            (contains("c"), Ok(Integer(0))),
+            (TypedOp::ReadEntries(vec!["b".into(), "c".into()]), Ok(only_b)),
+            (TypedOp::Delete, Ok(Integer(1))),
+            (TypedOp::SetFields(vec![("c".into(), "1".into())]), Ok(Integer(1))),
+            (contains("c"), Ok(Integer(1))),
+            (set("a"), Ok(Integer(1))),
+            (contains("a"), Err(not_a_set)),
+        ],
+    );
+}
+
+#[test]
+fn a_string_counts_as_written_only_if_an_operation_has_taken_effect() {
+    let equal = |text: &'static str| Comparison::Equal(text.into());
+    let set_if = |comparison| TypedOp::SetIf(comparison, "new".into(), SetOptions::default());
+    for (operation, expected) in [
+        (TypedOp::Read, None),
+        (set_if(equal("2")), None),
+        (set_if(Comparison::NotEqual("1".into())), None),
+        (TypedOp::DeleteIf(equal("2")), None),
+        (TypedOp::Append("too long".into()), None),
+        (TypedOp::Expire(Expiry::Never, vec![Persistent]), None),
+        (set_if(equal("1")), Some((Some("new"), None))),
+        (TypedOp::DeleteIf(equal("1")), Some((None, None))),
+        (TypedOp::Append("0".into()), Some((Some("10"), Some(500)))),
+        (increment(0), Some((Some("1"), Some(500)))),
+        (TypedOp::Expire(Expiry::Never, vec![Expiring]), Some((Some("1"), None))),
+        (TypedOp::Expire(Expiry::After(Duration::ZERO), Vec::new()), Some((None, None))),
+    ] {
+        // The value is alive although its expiry time has passed, because only a register's proposer ends it.
+        let mut key = string_key(Some("1".into()), Some(500), NOW_MS);
+        let applied = super::apply(&mut key, &bucket(), 4, [operation.clone()]);
+        let written = applied.has_written_string.then(|| (key.get(&EntryName::String), key.expires_at_ms()));
+        assert_eq!(
+            written,
+            expected.map(|(value, end_ms)| (value.map(Bytes::from), end_ms)),
+            "{operation:?}"
+        );
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use chinwag_client::client::quic_config;
 use chinwag_node::storage::MemoryEngine;
 use chinwag_protocol::frame::Caller;
 use chinwag_protocol::ids::initial_id_provider;
-use chinwag_protocol::wire::Request;
+use chinwag_protocol::wire::{Request, RoutingRequest};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -33,7 +33,7 @@ async fn only_marked_clients_of_a_node_with_many_connections_delay_their_acks() 
         let (send, recv) = connection.open_bi().await.unwrap();
         let (caller, driver) = Caller::new(connection.clone(), send, recv, None);
         tokio::spawn(driver);
-        caller.request(&Request::Ready).await.unwrap();
+        caller.request(&Request::Routing(RoutingRequest::Ready)).await.unwrap();
         assert_eq!(connection.stats().frame_rx.ack_frequency > 0, is_prompt, "after {}", connections.len());
         connections.push(connection);
     }

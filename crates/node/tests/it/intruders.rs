@@ -10,18 +10,18 @@ use bytes::Bytes;
 use chinwag_client::MaxStaleness;
 use chinwag_client::metrics::Metric;
 use chinwag_client::{Client, ClusterSecret, Consistency, EndpointKind, TlsIdentity};
-use chinwag_node::Node;
 use chinwag_node::membership::{
     self, Generation, Member, MemberRecord, Membership, MonotonicTime, Name, SwimInput, SwimOutput, Tokens,
 };
 use chinwag_node::peer_protocol::{PeerRequest, PeerResponse};
 use chinwag_node::storage::{BucketId, MemoryEngine, StoreKey};
 use chinwag_node::topology::{ClusterConfiguration, ClusterVersion, ReplicaGroup};
+use chinwag_node::{Config, Node};
 use chinwag_protocol::codec::{self, PROTOCOL_VERSION};
 use chinwag_protocol::frame::{Caller, Frame, framed};
-use chinwag_protocol::wire::{LocateResponse, Request, RequestOptions};
+use chinwag_protocol::wire::{LocateResponse, ReadRequest, ReadSelection, Request, RequestOptions};
 
-use super::support::{client, quiet_config, secret, start, tls, until_converged};
+use super::support::{client, environment_with, quiet_config, secret, start, tls, until_converged};
 
 /// A node's metrics, keyed by name and label values.
 #[derive(Debug)]
@@ -157,29 +157,26 @@ async fn using_the_gossip_address_for_requests_gives_a_clear_error() {
     assert!(failure.contains("cannot join") && failure.contains("gossip port"), "{failure}");
 }
 
-/// A node of release 0.5 can run in such a cluster, and offers its configuration to a node with an empty disk.
+/// A node of release 0.5 can run in such a cluster.
 #[tokio::test]
-async fn node_stops_instead_of_joining_a_cluster_at_version_0_4() {
-    let mut config = quiet_config("a", 1, &[]);
-    config.more_seeds = true;
+async fn node_stops_if_a_cluster_at_version_0_4_has_a_running_node_of_the_previous_release() {
+    let config = |name, seeds: &[&Node]| Config { more_seeds: true, ..quiet_config(name, 1, seeds) };
+    let mut environment = environment_with(Arc::new(MemoryEngine::new()));
+    environment.tls.protocol_level = ClusterVersion::V0_5.protocol_level();
+    let old = Node::start(config("old", &[]), &secret(), environment).await.unwrap();
+    let a = start(config("a", &[&old]), Arc::new(MemoryEngine::new())).await;
     let founder = (Name::new("old").unwrap(), Tokens::default());
-    let old = ClusterConfiguration::bootstrap(
-        config.parameters.clone(),
-        Vec::new(),
-        founder,
-        1,
-        ClusterVersion::V0_4,
-    );
-    let a = start(config, Arc::new(MemoryEngine::new())).await;
+    let parameters = config("old", &[]).parameters;
+    let offered = ClusterConfiguration::bootstrap(parameters, Vec::new(), founder, 1, ClusterVersion::V0_4);
     let connection = connect(&data_endpoint(&secret(), EndpointKind::Member), a.address()).await;
     let (send, recv) = connection.open_bi().await.unwrap();
     let (caller, driver) = Caller::new(connection, send, recv, None);
     tokio::spawn(driver);
-    let offer = PeerRequest::SyncConfiguration { version: old.id().clone(), configuration: Some(old.into()) };
+    let offer =
+        PeerRequest::SyncConfiguration { version: offered.id().clone(), configuration: Some(offered.into()) };
     caller.call(&codec::encode(&offer)).await.unwrap();
     let failure = tokio::time::timeout(Duration::from_secs(60), a.failure()).await.unwrap();
     assert!(failure.hint().unwrap().contains("chinwag cluster upgrade"), "{failure}");
-    assert!(a.configuration().members().is_empty());
 }
 
 #[tokio::test]
@@ -267,24 +264,20 @@ async fn large_responses_are_subject_to_backpressure() {
     let LocateResponse { position, partition, .. } = client(&a).locate("key").await.unwrap();
     let key = StoreKey::new(BucketId::DEFAULT, position, "key");
     let epoch_tag = a.configuration().epoch_tag(ReplicaGroup { partition, class: 1 });
-    let read = codec::encode(&(READ, key, epoch_tag, [false; 3], None::<()>, None::<()>));
-    let get = codec::encode(&Request::Get {
-        entries: Vec::new(),
-        bucket: None,
-        key: "key".into(),
-        options: RequestOptions {
-            consistency: Consistency::One,
-            strict: false,
-            timeout_ms: 60_000,
-            trace: None,
-            staleness: false,
-        },
+    let read = codec::encode(&(READ, key, epoch_tag, [false; 3], [None::<()>; 3]));
+    let options = RequestOptions {
+        consistency: Consistency::One,
+        strict: false,
+        timeout_ms: 60_000,
+        trace: None,
+        staleness: false,
+    };
+    let selection = ReadSelection::Versions { entries: Vec::new() };
+    let get = codec::encode(&Request::from(ReadRequest {
         local: true,
         max_staleness: MaxStaleness::Off,
-        include_metadata: false,
-        session: None,
-        accept_loss: false,
-    });
+        ..ReadRequest::new(None, "key".into(), selection, options)
+    }));
     // The client comes first, because the high-water mark never falls.
     for (role, request) in [(EndpointKind::Client, get), (EndpointKind::Member, read)] {
         let connection = connect(&data_endpoint(&secret(), role), a.address()).await;

@@ -18,10 +18,10 @@ mod coverage;
 mod disasters;
 mod faults;
 mod features;
+mod late_writes;
 mod links;
 mod moves;
 mod overload;
-mod pauses;
 mod plan;
 mod purges;
 mod resizing;
@@ -278,7 +278,7 @@ async fn run(
         .await
         .map_err(SwarmViolation::of_cluster)?;
     Box::pin(links::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
-    Box::pin(pauses::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
+    Box::pin(late_writes::check(cluster, state, &mut rng)).await.map_err(SwarmViolation::of_cluster)?;
     Box::pin(moves::check(cluster, state, &mut moves_rng)).await.map_err(SwarmViolation::of_cluster)?;
     let mut problems = cluster.failures();
     problems.extend(cluster.unjustified_rejections());

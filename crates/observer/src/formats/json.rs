@@ -61,7 +61,7 @@ pub fn json(runs: &[RunSummary]) -> String {
     serde_json::to_string_pretty(&summary).expect("every map of a summary has string keys") + "\n"
 }
 
-/// Parses the output of [`json`], or a summary of chinwag 0.4.0. The result has at least one summary.
+/// Parses the output of [`json`], or a summary of an earlier release. The result has at least one summary.
 ///
 /// # Errors
 /// If `text` is not such a document.

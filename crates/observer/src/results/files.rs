@@ -41,13 +41,13 @@ pub enum ResultFileError {
         source: serde_json::Error,
     },
     /// A shard file has another format version.
-    #[error("{} has format version {found}, but this chinwag reads only version {expected}", path.display())]
+    #[error("{} has format version {found}, but this chinwag reads only the versions 2 to {expected}", path.display())]
     Version {
         /// The file.
         path: PathBuf,
         /// The version of the file.
         found: u64,
-        /// The version that this build reads.
+        /// The newest version that this build reads.
         expected: u64,
     },
     /// The running executable, whose hash identifies the build, cannot be read.

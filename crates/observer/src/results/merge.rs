@@ -23,17 +23,6 @@ pub enum MergeShardsError {
     /// The files are not exactly the shards of one job.
     #[error("cannot merge the shards:{}", .0.iter().map(|problem| format!("\n  {problem}")).collect::<String>())]
     Shards(Vec<ShardProblem>),
-    /// Another version of chinwag wrote the shards.
-    #[error(
-        "{} was written by chinwag {version}, but this is chinwag {}",
-        path.display(), env!("CARGO_PKG_VERSION")
-    )]
-    Version {
-        /// A shard file.
-        path: PathBuf,
-        /// The version that wrote the file.
-        version: String,
-    },
     /// The files have different kinds of results.
     #[error("cannot merge the shards of a sweep with those of a soak run")]
     MixedCommands,
@@ -106,12 +95,6 @@ fn check_complete(files: &[(ShardFile<ShardResults>, PathBuf)]) -> Result<(), Me
     }
     let largest = by_job.values().min_by_key(|positions| (Reverse(positions.len()), positions[0]));
     let (reference, reference_path) = &files[largest.ok_or(MergeShardsError::NoShards)?[0]];
-    if reference.version != env!("CARGO_PKG_VERSION") {
-        return Err(MergeShardsError::Version {
-            path: reference_path.clone(),
-            version: reference.version.clone(),
-        });
-    }
 
     let mut problems = Vec::new();
     let mut found = BTreeMap::new();

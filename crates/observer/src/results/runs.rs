@@ -265,7 +265,7 @@ mod tests {
         let error = parse_summaries(Path::new("old"), text.as_bytes()).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "old has schema version 1, but this chinwag reads only the versions 3 to 4"
+            "old has schema version 1, but this chinwag reads only the versions 2 to 4"
         );
     }
 }

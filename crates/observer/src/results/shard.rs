@@ -1,5 +1,7 @@
 //! Shards: deterministic shares of a sweep or a soak run, and the files that hold their results.
 
+mod upgrade;
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -17,8 +19,8 @@ use crate::spec::{ExperimentSpec, SeedRange, SweepGrid};
 
 /// The largest number of shards.
 const SHARDS_MAX: usize = 100_000;
-/// The version of the shard format. Files of version 1 do not state their version.
-const FORMAT_VERSION: u64 = 2;
+/// The version of the shard format. Files of version 1 precede release 0.2, and do not state their version.
+const FORMAT_VERSION: u64 = 3;
 const EXTENSION: &str = "shard";
 
 /// One of several shares of the work. Indexes start at 0, like those of a Kubernetes Indexed Job. A shard is
@@ -91,7 +93,7 @@ pub(super) struct ShardFile<T> {
     format_version: u64,
     pub(super) shard: Shard,
     /// The version of chinwag.
-    pub(super) version: String,
+    version: String,
     /// A description of the whole job and of the build, which is equal in all shards that belong together.
     pub(super) job: Value,
     pub(super) results: T,
@@ -109,6 +111,10 @@ impl<T: DeserializeOwned> ShardFile<T> {
         let header: Header = serde_json::from_str(&json).map_err(malformed)?;
         match header.format_version.unwrap_or(1) {
             FORMAT_VERSION => serde_json::from_str(&json).map_err(malformed),
+            2 => {
+                let mut file = serde_json::from_str(&json).map_err(malformed)?;
+                upgrade::upgrade(&mut file).and_then(|()| serde_json::from_value(file)).map_err(malformed)
+            }
             found => Err(ResultFileError::Version { path: path.to_owned(), found, expected: FORMAT_VERSION }),
         }
     }
@@ -203,7 +209,7 @@ mod tests {
         write_checksummed(&path, &json!({ "shard": Shard::WHOLE, "job": {}, "results": {} })).unwrap();
         let message = ShardFile::<ShardResults>::read(&path).unwrap_err().to_string();
         assert!(
-            message.ends_with("has format version 1, but this chinwag reads only version 2"),
+            message.ends_with("has format version 1, but this chinwag reads only the versions 2 to 3"),
             "{message}"
         );
     }

@@ -15,6 +15,8 @@ pub struct SweepReport {
     pub name: String,
     /// The command that reproduces the whole sweep.
     pub command: String,
+    /// The name and the version of the program that ran the sweep.
+    pub program: String,
     /// The contents of the experiment file.
     pub file_text: String,
     /// The results of the configurations.
@@ -38,7 +40,7 @@ impl SweepReport {
             name: &self.name,
             command: &self.command,
             file: &self.file_text,
-            program: concat!("chinwag ", env!("CARGO_PKG_VERSION")),
+            program: &self.program,
         };
         let files = [
             (directory.join("results.jsonl"), self.results.to_json_lines()),

@@ -51,6 +51,9 @@ pub enum SpecProblem {
     /// The file is a YCSB workload file.
     #[error("this is a YCSB workload file, not an experiment file")]
     YcsbFile,
+    /// A later release has saved the file, with this format version.
+    #[error("the file has the format version {0}, which only a later release of chinwag reads")]
+    LaterFormat(u32),
     /// The faults are invalid.
     #[error(transparent)]
     Scenario(ScenarioProblem),

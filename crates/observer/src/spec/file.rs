@@ -9,6 +9,7 @@ use super::error::{SpecError, SpecProblem};
 use super::regions::check_regions;
 use super::schema::{SETTING_TABLES, table_of, top_level_keys};
 use super::trace::TraceCache;
+use super::upgrade::upgrade;
 use super::{Arrivals, ExperimentSpec, StoreModel, ycsb};
 
 /// The duration of an experiment whose file sets none.
@@ -165,6 +166,7 @@ impl ExperimentFile {
     ) -> Result<T, SpecError> {
         // The document borrows from the model, so it needs a shorter lifetime than the caller's.
         let mut document = document;
+        let lists_ignored_settings = upgrade(&mut document)?;
         // The file's description may name the faults that an override replaces.
         if overrides
             .iter()
@@ -179,6 +181,9 @@ impl ExperimentFile {
         let replay = self.traces.load(&mut document)?;
         remove_replaced_rate(&mut document);
         let model = StoreModel::load(&mut document)?;
+        if lists_ignored_settings {
+            remove_ignored_settings(&mut document, model.as_ref())?;
+        }
         let defaults = model.iter().flat_map(|model| &model.settings).chain(&self.defaults);
         let durability = model.as_ref().and_then(|model| model.durability);
         let mut spec = read_with_defaults(&mut document, defaults, durability)?;
@@ -199,6 +204,18 @@ impl ExperimentFile {
         spec.replication.model.clone_from(&model);
         finish(&document, spec)
     }
+}
+
+/// Removes the file's settings that have no effect.
+fn remove_ignored_settings(document: &mut Document<'_>, model: Option<&StoreModel>) -> Result<(), SpecError> {
+    let mut spec = read(document)?;
+    spec.replication.model = model.cloned();
+    for ignored in spec.ignored_settings(&[]) {
+        if ignored.path.contains('.') && document.is_from_file(ignored.path) {
+            document.take(ignored.path);
+        }
+    }
+    Ok(())
 }
 
 /// Lets a closed loop from an override replace the file's rate.

@@ -9,6 +9,7 @@ use schemars::{Schema, schema_for};
 use serde_json::{Value as Json, json};
 
 use super::sampling::{DEFAULT_MAX_SEEDS, DEFAULT_SEEDS, MAX_SEEDS_LIMIT, SEEDS, SamplingPlan};
+use super::upgrade::{FORMAT_VERSION, VERSION_KEY};
 use super::{ReplicationSpec, TopologySpec, WorkloadSpec};
 
 /// The tables whose names may be omitted from a path. No key occurs in two of them.
@@ -41,6 +42,11 @@ pub fn json_schema() -> &'static Json {
         let replication = &mut schema["definitions"]["ReplicationSpec"]["properties"];
         replication["w"] = replication["write_consistency"].clone();
         replication["w"]["description"] = json!("Short for `write_consistency`.");
+        schema["properties"][VERSION_KEY] = json!({
+            "description": "The format of a file that chinwag has saved. Other files need no version.",
+            "type": "integer",
+            "maximum": FORMAT_VERSION,
+        });
         schema["properties"]["sweep"] = json!({
             "description": "The settings that `chinwag experiment sweep` varies, each with a list of values.",
             "type": "object",

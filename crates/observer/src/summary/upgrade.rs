@@ -1,4 +1,4 @@
-//! Reads the summaries of chinwag 0.4.0, which have the schema version 3 and no table of results.
+//! Reads the summaries of earlier schema versions, by converting each version to the next.
 
 use chinwag_history::statistics::{Proportion, is_among_timeouts};
 use serde::Deserialize as _;
@@ -8,13 +8,41 @@ use super::{Phase, SCHEMA_VERSION};
 use crate::measures::{Figure, Figures, Measure, ResultTable, RunFigures, SeedResults};
 
 /// The oldest schema version that can be read.
-pub(crate) const OLDEST_SCHEMA_VERSION: u32 = 3;
+pub(crate) const OLDEST_SCHEMA_VERSION: u32 = 2;
 
-/// Gives an old `summary` the current schema. The table has only the measures that version 0.4.0 pooled over seeds.
+/// Gives an old `summary` the current schema.
 pub(crate) fn upgrade(summary: &mut Value) {
-    if summary["schema_version"] != OLDEST_SCHEMA_VERSION {
-        return;
+    if summary["schema_version"] == 2 {
+        upgrade_version_2(summary);
     }
+    if summary["schema_version"] == 3 {
+        upgrade_version_3(summary);
+    }
+}
+
+/// Version 2 has no ages of reads, and curves of another meaning in place of the probes' curve.
+fn upgrade_version_2(summary: &mut Value) {
+    add_uncertain_counts(summary);
+    for level in summary["levels"].as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+        level.extend([("age".to_owned(), json!({})), ("visibility".to_owned(), Value::Null)]);
+    }
+    summary["schema_version"] = 3.into();
+}
+
+/// Completes the rates of release 0.2, which counted no read as uncertain.
+pub(crate) fn add_uncertain_counts(value: &mut Value) {
+    match value {
+        Value::Object(rate) if rate.contains_key("rate") && rate.contains_key("count") => {
+            rate.entry("uncertain").or_insert(0.into());
+        }
+        Value::Object(fields) => fields.values_mut().for_each(add_uncertain_counts),
+        Value::Array(items) => items.iter_mut().for_each(add_uncertain_counts),
+        _ => {}
+    }
+}
+
+/// Version 3 has no table of results. The table gets the measures that this version pooled over seeds.
+fn upgrade_version_3(summary: &mut Value) {
     let repetitions = summary.get("repetitions").filter(|it| !it.is_null());
     let pooled = repetitions.unwrap_or(summary);
     let runs = pooled["runs"].as_array().map_or_else(|| std::slice::from_ref(pooled), Vec::as_slice);

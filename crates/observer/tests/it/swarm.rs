@@ -28,6 +28,16 @@ fn assert_found_by(violation: fn(u64) -> Option<String>, rule: SafetyRule, known
     assert_eq!(violation(seed), None, "seed {seed}");
 }
 
+/// Like [`assert_found_without`], for a rule that protects the clients which send no deadline. A seed that needs deadlines is skipped.
+#[cfg(feature = "long")]
+fn assert_found_without_deadlines(rule: SafetyRule, known_seed: u64) {
+    let _disabled = SafetyRule::WriteDeadline.disable();
+    let needs_rule =
+        |&seed: &u64| rule.with_disabled(|| violation(seed)).is_some() && violation(seed).is_none();
+    let seed = (known_seed..known_seed + 200).find(needs_rule).expect("no seed fails");
+    println!("seed {seed} fails without {rule:?}");
+}
+
 #[test]
 fn first_seeds_violate_no_invariant() {
     let last_seed = if cfg!(feature = "long") { 20 } else { 1 };
@@ -75,13 +85,19 @@ fn a_bound_that_misses_quorum_writes_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn a_write_that_waited_in_a_paused_node_is_found() {
-    assert_found_without(SafetyRule::StallRejectsWaitingWrites, 7);
+    assert_found_without_deadlines(SafetyRule::StallRejectsWaitingWrites, 11);
 }
 
 #[cfg(feature = "long")]
 #[test]
 fn a_late_put_that_replaces_a_delete_is_found() {
-    assert_found_without(SafetyRule::StallRuleCoversSiblings, 83);
+    assert_found_without_deadlines(SafetyRule::StallRuleCoversSiblings, 103);
+}
+
+#[cfg(feature = "long")]
+#[test]
+fn a_write_that_the_network_has_delayed_is_found() {
+    assert_found_without(SafetyRule::WriteDeadline, 7);
 }
 
 #[cfg(feature = "long")]
@@ -117,7 +133,7 @@ fn a_rejection_for_invisible_siblings_is_found() {
 #[cfg(feature = "long")]
 #[test]
 fn an_attempt_that_survives_its_replacement_is_found() {
-    assert_found_without(SafetyRule::ContextCoversAllAttempts, 141);
+    assert_found_without(SafetyRule::ContextCoversAllAttempts, 184);
 }
 
 #[cfg(feature = "long")]

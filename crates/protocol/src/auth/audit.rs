@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessLevel, AccessRequest, Permission};
 use crate::bulk::BulkRequest;
-use crate::wire::{ErrorResponse, Request};
+use crate::wire::{BucketRequest, ClusterRequest, ErrorResponse, KeysRequest, Request};
 
 /// The number of denials that are logged in one second. Anyone who can reach a port can cause denials, and could
 /// otherwise fill the disk.
@@ -42,7 +42,7 @@ pub enum AnnouncedChange {
 }
 
 impl Announcement {
-    pub(super) fn permission(&self) -> (&'static str, Permission<'_>) {
+    pub(crate) fn permission(&self) -> (&'static str, Permission<'_>) {
         let action = match self.change {
             AnnouncedChange::DeletePrefix => "delete-prefix",
             AnnouncedChange::RestoreAbsent => "restore-absent",
@@ -68,25 +68,27 @@ pub(super) fn log_request(
     (action, permission): (&str, Permission<'_>),
 ) {
     let detail = match (request, permission) {
-        (Request::Announce(announcement), _) => Some(format!(
+        (Request::Keys(KeysRequest::Announce(announcement)), _) => Some(format!(
             "bucket {}, prefix '{}'",
             escaped(announcement.bucket.as_bytes()),
             escaped(&announcement.prefix)
         )),
         _ if !permission.is_administrative() => return,
         // The log has the start of an erasure.
-        (Request::Erase(_), _) => return,
+        (Request::Keys(KeysRequest::Erase(_)), _) => return,
         // Every standalone gateway polls twice a second.
-        (Request::Access(AccessRequest::Poll(_)), _) => return,
-        (Request::Access(AccessRequest::Change(change)), _) => Some(change.to_string()),
-        (Request::ChangeRing(change), _) => Some(format!(
+        (Request::Cluster(ClusterRequest::Access(AccessRequest::Poll(_))), _) => return,
+        (Request::Cluster(ClusterRequest::Access(AccessRequest::Change(change))), _) => {
+            Some(change.to_string())
+        }
+        (Request::Cluster(ClusterRequest::ChangeRing(change)), _) => Some(format!(
             "join [{}], decommission [{}], remove [{}]{}",
             change.join.join(", "),
             change.leave.join(", "),
             change.remove.join(", "),
             if change.dry_run { " (dry run)" } else { "" }
         )),
-        (Request::ChangeReplication(change), _) => Some(format!(
+        (Request::Cluster(ClusterRequest::ChangeReplication(change)), _) => Some(format!(
             "bucket {}, n {}, join [{}]{}",
             change.bucket,
             change.n,
@@ -94,15 +96,17 @@ pub(super) fn log_request(
             if change.dry_run { " (dry run)" } else { "" }
         )),
         (
-            Request::Recover { dry_run: true }
-            | Request::Salvage { dry_run: true }
-            | Request::AcceptLostPartitions { dry_run: true },
+            Request::Cluster(ClusterRequest::Recover { dry_run: true })
+            | Request::Cluster(ClusterRequest::Salvage { dry_run: true })
+            | Request::Cluster(ClusterRequest::AcceptLostPartitions { dry_run: true }),
             _,
         ) => Some("dry run".to_owned()),
-        (Request::CreateBucket(bucket) | Request::SetBucket(bucket), _) => {
-            Some(format!("bucket {}", bucket.name))
-        }
-        (Request::Bulk(request), _) => match &**request {
+        (
+            Request::Bucket(BucketRequest::CreateBucket(bucket))
+            | Request::Bucket(BucketRequest::SetBucket(bucket)),
+            _,
+        ) => Some(format!("bucket {}", bucket.name)),
+        (Request::Keys(KeysRequest::Bulk(request)), _) => match &**request {
             BulkRequest::Prepare { bucket, .. } => Some(format!("bucket {}", bucket.name)),
             BulkRequest::Finish { bucket, .. } => Some(format!("bucket {}", bucket.name)),
             // Like other writes of keys, the pages of an import are too many to log.

@@ -1,4 +1,4 @@
-//! The permission that each request requires, and the grants that confer permissions.
+//! The permissions that requests require, and the grants that confer them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::audit::escaped;
 use super::is_valid_name;
-use crate::bulk::{BulkRequest, ExportRequest};
-use crate::register::RegisterOperation;
-use crate::wire::Request;
 
 /// A degree of access to a bucket. Each level includes the lower levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,11 +56,11 @@ pub enum Permission<'a> {
 }
 
 impl<'a> Permission<'a> {
-    fn keys(level: AccessLevel, bucket: &'a Option<String>, prefix: &'a [u8]) -> Self {
+    pub(crate) fn keys(level: AccessLevel, bucket: &'a Option<String>, prefix: &'a [u8]) -> Self {
         Self::Keys { level, bucket: bucket.as_deref().unwrap_or("default"), prefix }
     }
 
-    const fn bucket_admin(bucket: &'a str) -> Self {
+    pub(crate) const fn bucket_admin(bucket: &'a str) -> Self {
         Self::Keys { level: AccessLevel::Admin, bucket, prefix: &[] }
     }
 
@@ -85,96 +82,6 @@ impl fmt::Display for Permission<'_> {
             }
             Self::Monitor => f.write_str("monitor"),
             Self::Admin => f.write_str("admin:*"),
-        }
-    }
-}
-
-impl Request {
-    /// Returns the name of this request's action in the audit log, and the permission that it requires.
-    #[deny(clippy::wildcard_enum_match_arm, reason = "a new request must not get a permission by default")]
-    pub fn permission(&self) -> (&'static str, Permission<'_>) {
-        use AccessLevel::{Read, Write};
-        use Permission::{Admin, Authenticated, Monitor};
-        match self {
-            // Accepting a loss weakens the guarantees of other clients' sessions.
-            Self::Get { accept_loss: true, .. } => ("accept-loss", Admin),
-            Self::Get { bucket, key, .. } => ("get", Permission::keys(Read, bucket, key)),
-            Self::Put(put) => ("put", Permission::keys(Write, &put.bucket, &put.key)),
-            Self::Locate { bucket, key } => ("locate", Permission::keys(Read, bucket, key)),
-            Self::Register(request) => {
-                let level = match request.operation {
-                    RegisterOperation::Read => Read,
-                    // Resolving a change cancels it if it was not applied.
-                    RegisterOperation::RegisterUpdate(_)
-                    | RegisterOperation::Apply(_)
-                    | RegisterOperation::Resolve(_)
-                    | RegisterOperation::GarbageCollect
-                    | RegisterOperation::Expire
-                    | RegisterOperation::ForgetReplies(_) => Write,
-                };
-                ("register", Permission::keys(level, &request.bucket, &request.key))
-            }
-            Self::List(list) | Self::ListConflicts(list) => {
-                ("list", Permission::keys(Read, &list.coverage.bucket, &list.prefix))
-            }
-            Self::Reserved => ("reserved", Admin),
-            Self::Poll(poll) => {
-                ("watch", Permission::keys(Read, &poll.changes.coverage.bucket, poll.changes.keys.bytes()))
-            }
-            Self::Compare(compare) => {
-                ("watch", Permission::keys(Read, &compare.page.coverage.bucket, &compare.page.prefix))
-            }
-            // No bucket has the name `*`, so only a grant on all buckets confers that permission.
-            Self::HotKeys { bucket } => (
-                "hot-keys",
-                Permission::Keys { level: Read, bucket: bucket.as_deref().unwrap_or("*"), prefix: &[] },
-            ),
-            Self::Members => ("members", Authenticated),
-            Self::Ring { .. } => ("ring", Authenticated),
-            Self::Zones => ("zones", Authenticated),
-            Self::RespAddresses => ("resp-addresses", Authenticated),
-            Self::ReportRefusals(_) => ("report-refusals", Monitor),
-            Self::Buckets => ("buckets", Authenticated),
-            Self::Ready => ("ready", Authenticated),
-            Self::FirstId => ("operation-id", Authenticated),
-            Self::Status | Self::QuickStatus => ("status", Monitor),
-            Self::Links => ("links", Monitor),
-            Self::Sizes => ("sizes", Monitor),
-            Self::Announce(announcement) => announcement.permission(),
-            Self::Sync { bucket, prefix, .. } => ("sync", Permission::Keys { level: Write, bucket, prefix }),
-            Self::BeginErasure | Self::Erase(_) => ("erase", Admin),
-            Self::Metrics => ("metrics", Monitor),
-            Self::AntiEntropy { .. } => ("anti-entropy-status", Monitor),
-            Self::WatchMembers { .. } => ("watch-members", Monitor),
-            // A database number directs the writes of other Redis clients to the bucket.
-            Self::CreateBucket(settings) | Self::SetBucket(settings) if settings.db.is_some() => {
-                ("assign-db", Admin)
-            }
-            Self::CreateBucket(settings) => ("create-bucket", Permission::bucket_admin(&settings.name)),
-            Self::SetBucket(settings) => ("set-bucket", Permission::bucket_admin(&settings.name)),
-            Self::DeleteBucket(name) => ("delete-bucket", Permission::bucket_admin(name)),
-            Self::Bulk(request) => match &**request {
-                BulkRequest::Catalog => ("begin-transfer", Admin),
-                BulkRequest::Export(ExportRequest { bucket, .. }) | BulkRequest::FindEmpty { bucket, .. } => {
-                    ("export", Permission::Keys { level: Read, bucket: &bucket.name, prefix: &[] })
-                }
-                BulkRequest::Prepare { .. } => ("prepare-import", Admin),
-                BulkRequest::CheckBuckets(_) => ("check-import", Admin),
-                BulkRequest::Finish { .. } => ("finish-import", Admin),
-                BulkRequest::Decode { bucket, .. } => ("decode-backup", Permission::bucket_admin(bucket)),
-                // The importer chooses the dots, which other buckets share through their replica groups.
-                BulkRequest::Import(_) => ("import", Admin),
-            },
-            Self::Dump { .. } => ("dump", Admin),
-            Self::Repair(_) => ("repair", Admin),
-            Self::ChangeRing(_) => ("change-ring", Admin),
-            Self::ChangeReplication(_) => ("change-replication", Admin),
-            Self::Recover { .. } => ("recover", Admin),
-            Self::Upgrade => ("upgrade", Admin),
-            Self::Salvage { .. } => ("salvage", Admin),
-            Self::Init => ("init", Admin),
-            Self::AcceptLostPartitions { .. } => ("accept-lost-partitions", Admin),
-            Self::Access(_) => ("access-policy", Admin),
         }
     }
 }

@@ -77,7 +77,7 @@ impl HandshakeMismatch {
             Self::Clock => "check the machines' clocks, and renew the certificate if it has really expired",
             Self::Protocol => {
                 "use the node's --listen address, and check that the client and the node run compatible \
-                 versions"
+                 versions; upgrade the nodes before their clients"
             }
             Self::Untrusted => {
                 "check that --tls-ca names the issuing authority on all nodes and clients, and that the \

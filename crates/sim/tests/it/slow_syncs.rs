@@ -44,6 +44,9 @@ impl EngineInterceptor for SyncingDisk {
     }
 }
 
+/// The kinds of the Redis databases, by number.
+const DATABASES: [BucketKind; 3] = [BucketKind::Typed, BucketKind::Lww, BucketKind::Register];
+
 /// Nodes with N = 3, whose names are letters. Each kind of bucket has a bucket of its name.
 struct Cluster {
     nodes: Vec<TestNode>,
@@ -66,7 +69,8 @@ impl Cluster {
         }
         until_converged(&Vec::from_iter(&cluster.nodes)).await;
         for kind in [BucketKind::Siblings, BucketKind::Lww, BucketKind::Typed, BucketKind::Register] {
-            let db = kind.is_typed().then_some(0);
+            let db =
+                DATABASES.into_iter().zip(0..).find_map(|(other, number)| (other == kind).then_some(number));
             let settings =
                 BucketSettings { name: kind.to_string(), kind: Some(kind), db, ..BucketSettings::default() };
             cluster.client('a').admin().create_bucket(settings).await.unwrap();

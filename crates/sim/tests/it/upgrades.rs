@@ -1,12 +1,11 @@
 //! Tests of the cluster version. A node of an earlier release is simulated by a node that announces its protocol level.
 
-use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chinwag_client::Client;
 use chinwag_client::Consistency::{All, One};
-use chinwag_client::admin::{BucketKind, BucketSettings, ClusterStatus};
-use chinwag_client::{Client, Expectation, RegisterError};
+use chinwag_client::admin::{BucketSettings, ClusterStatus};
 use chinwag_node::membership::{Name, Partitions, Tokens};
 use chinwag_node::topology::ClusterVersion::{self, V0_5, V0_6};
 use chinwag_node::{Config, Node};
@@ -168,24 +167,5 @@ async fn context_from_a_node_that_restarted_in_an_outage_covers_all_attempts() {
         poll_until("a reaches c", async || a.get("k").consistency(All).await.is_ok()).await;
         let siblings = a.get("k").consistency(All).await.unwrap().siblings;
         assert_eq!(Vec::from_iter(siblings.into_iter().map(|it| it.value)), ["final"]);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn client_sends_no_expectation_that_an_older_node_cannot_decode() {
-    let cluster = Cluster::start(V0_5, |_| ()).await;
-    let bucket = BucketSettings {
-        name: "r".to_owned(),
-        kind: Some(BucketKind::Register),
-        ..BucketSettings::default()
-    };
-    cluster.clients["a"].admin().create_bucket(bucket).await.unwrap();
-    let client = cluster.clients["a"].bucket("r");
-    let version = client.write("key", "old").await.unwrap();
-    for expect in [Expectation::Present, Expectation::AnyVersion(vec![version])] {
-        assert_matches!(
-            client.cas("key", expect, "new").await,
-            Err(RegisterError::NotApplied(error)) if error.message().contains("needs release 0.6")
-        );
     }
 }

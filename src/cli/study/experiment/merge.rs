@@ -49,7 +49,6 @@ impl Diagnostic for MergeShardsError {
             Self::Shards(_) | Self::MixedCommands => {
                 "supply each shard exactly once, from the same executable, experiment file and flags"
             }
-            Self::Version { .. } => "merge the shards with the version of chinwag that wrote them",
             Self::File(error) => return error.hint(),
         };
         Some(hint.to_owned())

@@ -95,8 +95,13 @@ impl SweepCommand {
         let mut runner = self.trials.runner()?;
         let results = with_progress(|on_event| runner.sweep(&grid, shard, on_event))?;
         print_totals(&runner);
-        let report =
-            SweepReport { name, command: self.replay_command(), file_text: file.text().to_owned(), results };
+        let report = SweepReport {
+            name,
+            command: self.replay_command(),
+            program: concat!("chinwag ", env!("CARGO_PKG_VERSION")).to_owned(),
+            file_text: file.text().to_owned(),
+            results,
+        };
         let Some(writer) = writer else {
             return publish(&report, Some(&directory), &self.measures, &self.output);
         };

@@ -15,7 +15,7 @@ use std::io::{self, Read, Write};
 
 use chinwag_protocol::Consistency;
 use chinwag_protocol::auth::AccessPolicy;
-use chinwag_protocol::bulk::{Bucket, BucketCatalog, ExportPage, ExportedKey};
+use chinwag_protocol::bulk::{Bucket, BucketCatalog, CatalogFormat1, ExportPage, ExportedKey};
 use chinwag_protocol::codec::MESSAGE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -39,6 +39,7 @@ pub struct BackupHeader {
     /// The consistency level at which the keys were read.
     pub consistency: Consistency,
     /// The cluster's buckets, and the time at which the backup began.
+    #[serde(with = "CatalogFormat1")]
     pub catalog: BucketCatalog,
     /// The roles and credentials, or the reason why the backup lacks them.
     pub access_policy: Result<AccessPolicy, String>,

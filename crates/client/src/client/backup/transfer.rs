@@ -9,7 +9,7 @@ use chinwag_protocol::bulk::{
     Bucket, BucketCatalog, BucketRef, BulkRequest, BulkResponse, EmptyPartitions, ExportPage, ExportRequest,
     ExportedData, ExportedKey, ImportRequest,
 };
-use chinwag_protocol::wire::{Consistency, ErrorResponse, Request, Response};
+use chinwag_protocol::wire::{Consistency, ErrorResponse, KeysRequest, Response};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -78,7 +78,7 @@ impl Client {
         let send = || {
             self.send_with_failover(
                 self.bulk_coordinators(&request),
-                Request::Bulk(Box::new(request.clone())),
+                KeysRequest::Bulk(Box::new(request.clone())).into(),
                 BULK_TIMEOUT,
             )
         };

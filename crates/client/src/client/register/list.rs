@@ -3,20 +3,14 @@
 use std::future::IntoFuture;
 
 use bytes::Bytes;
-use chinwag_protocol::admin::BucketKind;
 use chinwag_protocol::codec;
-use chinwag_protocol::draft::StringDraft;
-use chinwag_protocol::features::check_operations;
-use chinwag_protocol::register::{
-    Expectation, RegisterList, RegisterOperation, RegisterOutcome, RegisterValue,
-};
-use chinwag_protocol::typed::{Expiry, SetOptions, TypedOp, TypedReply, TypedResult};
-use chinwag_protocol::wire::ErrorResponse;
+use chinwag_protocol::register::{RegisterOutcome, RegisterVersion};
+use chinwag_protocol::typed::TypedOp;
+use chinwag_protocol::wire::{ErrorResponse, ReadSelection, WriteBasis, WriteRequest};
 use futures_util::future::BoxFuture;
 
-use super::{RegisterAttempts, RegisterChange, RegisterContents, RegisterError, unexpected_outcome};
-use crate::client::{ApplyResult, Client};
-use crate::window::{is_write_with_short_reply, report_read};
+use super::{RegisterAttempts, RegisterChange, RegisterError, unexpected_outcome};
+use crate::client::{ApplyResult, Client, RequestError};
 
 impl Client {
     /// Applies 1 to 1,024 `operations` to the register `key`, in order and as one linearizable step. Unlike [`Client::apply`],
@@ -52,57 +46,37 @@ impl Client {
 impl RegisterChange<'_, Vec<TypedOp>> {
     async fn send(self) -> Result<ApplyResult, RegisterError> {
         let Self { client, key, change: operations, expect, identity, session } = self;
-        check_operations(&operations, client.bucket_name(), BucketKind::Register, false)
-            .map_err(|error| RegisterError::NotApplied(error.into()))?;
-        let mut attempts = RegisterAttempts::new(client, key, session);
-        if let [TypedOp::Set(value, SetOptions { expiry, keep_ttl: false, if_exists: None, get: false })] =
-            &operations[..]
-        {
-            let contents =
-                RegisterContents { value: Some(value.clone()), expiry: expiry.unwrap_or(Expiry::Never) };
-            let version = Some(attempts.write(identity, expect, contents).await?);
-            return Ok(ApplyResult {
-                replies: vec![Ok(TypedReply::Integer(1))],
-                version,
-                ..ApplyResult::default()
-            });
-        }
+        let count = operations.len();
+        let mut attempts = RegisterAttempts::new(client, key.clone(), session);
         if operations.iter().all(TypedOp::is_read) {
-            let current =
-                attempts.read().await.map_err(|error| RegisterError::NotApplied(error.into_unapplied()))?;
-            let replies = attempts.evaluate(&operations, expect.as_ref(), current)?;
-            return Ok(ApplyResult { replies, ..ApplyResult::default() });
+            let result = match attempts.read(ReadSelection::Replies { operations, condition: expect }).await {
+                Ok(RegisterOutcome::Replied(_, replies)) => decode_replies(None, &replies, count),
+                Ok(RegisterOutcome::Mismatch(current)) => return Err(attempts.mismatch(current)),
+                other => other.and(Err(unexpected_outcome())),
+            };
+            return result.map_err(|error| RegisterError::NotApplied(error.into_unapplied()));
         }
-        let encoded = codec::encode(&operations);
-        if operations.iter().all(is_write_with_short_reply) {
-            client.report_write(&(&attempts.key, &encoded), client.timeout);
-        } else {
-            report_read();
-        }
-        let list = |id, acked_before_us| {
-            RegisterOperation::Apply(RegisterList {
-                id,
-                acked_before_us,
-                expect: expect.clone(),
-                operations: encoded.clone(),
-            })
-        };
-        let (id, outcome) = attempts.change(identity, list).await?;
-        let reason = match outcome {
-            RegisterOutcome::Replied(version, replies) => match codec::decode::<Vec<_>>(&replies) {
-                Ok(replies) if replies.len() == operations.len() => {
-                    return Ok(ApplyResult { replies, version, ..ApplyResult::default() });
-                }
-                Ok(_) | Err(_) => unexpected_outcome(),
-            },
-            RegisterOutcome::Found(_) => unexpected_outcome(),
-            _ => ErrorResponse::unknown(
+        let basis = expect.map(WriteBasis::Condition);
+        let write = WriteRequest { wants_replies: true, basis, ..client.new_write(key, operations) };
+        let (id, outcome) = attempts.change(identity, write).await?;
+        let result = match outcome {
+            RegisterOutcome::Replied(version, replies) => decode_replies(version, &replies, count),
+            _ => Err(ErrorResponse::unknown(
                 "the operations were applied, but the register no longer has their replies",
             )
-            .into(),
+            .into()),
         };
-        Err(RegisterError::Unknown { id, reason })
+        result.map_err(|reason| RegisterError::Unknown { id, reason })
     }
+}
+
+fn decode_replies(
+    version: Option<RegisterVersion>,
+    replies: &[u8],
+    count: usize,
+) -> Result<ApplyResult, RequestError> {
+    let replies = codec::decode(replies).map_err(|_malformed| unexpected_outcome())?;
+    ApplyResult { replies, version, ..ApplyResult::default() }.checked(count)
 }
 
 impl<'a> IntoFuture for RegisterChange<'a, Vec<TypedOp>> {
@@ -111,24 +85,5 @@ impl<'a> IntoFuture for RegisterChange<'a, Vec<TypedOp>> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.send())
-    }
-}
-
-impl RegisterAttempts<'_> {
-    /// Returns the replies to the reads in `operations`. The last response has returned `current`.
-    fn evaluate(
-        &self,
-        operations: &[TypedOp],
-        expect: Option<&Expectation>,
-        current: Option<RegisterValue>,
-    ) -> Result<Vec<TypedResult>, RegisterError> {
-        let is_met = expect.is_none_or(|expect| expect.is_met_by(current.as_ref()));
-        let current = current.map(|current| self.with_ttl(current));
-        if !is_met {
-            return Err(RegisterError::Mismatch { current });
-        }
-        let (value, ttl) = current.map(|current| (current.value, current.ttl)).unzip();
-        let mut draft = StringDraft::new(value, ttl.flatten(), self.responded_at_ms);
-        Ok(operations.iter().map(|operation| draft.apply(operation)).collect())
     }
 }

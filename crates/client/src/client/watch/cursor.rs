@@ -7,7 +7,6 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use chinwag_protocol::compat::always_some;
 use chinwag_protocol::listing::{ChangeLogSegment, WireChangeLogOffset};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -39,6 +38,20 @@ pub struct ChangeCursor {
     pub(super) epoch: u64,
     /// Whether the batch that ended here had caught up. Only then may the next request wait for changes.
     pub(super) is_caught_up: bool,
+}
+
+/// Encodes a field as an `Option` that is always `Some`, as the cursors that applications have saved do.
+mod always_some {
+    use serde::de::Error as _;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_some(value)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+        Option::deserialize(deserializer)?.ok_or_else(|| D::Error::custom("a required field is missing"))
+    }
 }
 
 /// The error of parsing text that is not a watch cursor.

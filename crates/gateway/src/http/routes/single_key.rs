@@ -4,9 +4,9 @@ use crate::documents::KeyDocument;
 use crate::http::call::Access;
 use crate::http::keys::{self, ReadFormat};
 use crate::http::parameters::{
-    BUCKET, CONSISTENCY, CONTEXT, ETAG, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY, KEY_IN_QUERY, MAX_STALENESS,
-    Parameter, ParameterLocation, RETRY_AGE, SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT, TTL,
-    parameter,
+    BUCKET, CONSISTENCY, CONTEXT, DEADLINE, ETAG, FLAG_SCHEMA, IDEMPOTENCY_KEY, KEY, KEY_IN_QUERY,
+    MAX_STALENESS, Parameter, ParameterLocation, RETRY_AGE, SESSION, STALENESS, STRICT, TEXT_SCHEMA, TIMEOUT,
+    TTL, parameter,
 };
 use crate::http::problem::Code;
 use crate::http::route::{RAW, ResponseSpec, Route, json_of};
@@ -36,7 +36,7 @@ const READ_HEADERS: &[Parameter] = &[CONTEXT, SESSION, ETAG, STALENESS, STALENES
 const NOT_MODIFIED: ResponseSpec =
     ResponseSpec(304, "The register's version matches If-None-Match.", &[], &[SESSION, ETAG, TTL_MS]);
 
-const fn put_parameters(key: Parameter) -> [Parameter; 13] {
+const fn put_parameters(key: Parameter) -> [Parameter; 14] {
     [
         BUCKET,
         key,
@@ -66,17 +66,18 @@ const fn put_parameters(key: Parameter) -> [Parameter; 13] {
              error. The write is applied at most once.",
         ),
         IDEMPOTENCY_KEY,
+        DEADLINE,
         RETRY_AGE,
         TTL,
     ]
 }
 
-const fn delete_parameters(key: Parameter) -> [Parameter; 12] {
+const fn delete_parameters(key: Parameter) -> [Parameter; 13] {
     let [parameters @ .., _ttl] = put_parameters(key);
     parameters
 }
 
-const fn apply_parameters(key: Parameter) -> [Parameter; 11] {
+const fn apply_parameters(key: Parameter) -> [Parameter; 12] {
     let [
         bucket,
         key,
@@ -89,6 +90,7 @@ const fn apply_parameters(key: Parameter) -> [Parameter; 11] {
         if_none_match,
         operation,
         idempotency_key,
+        deadline,
         age,
     ] = delete_parameters(key);
     [
@@ -102,6 +104,7 @@ const fn apply_parameters(key: Parameter) -> [Parameter; 11] {
         if_none_match,
         operation,
         idempotency_key,
+        deadline,
         age,
     ]
 }

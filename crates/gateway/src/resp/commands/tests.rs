@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chinwag_client::admin::BucketKind;
-use chinwag_client::typed::{Expiry, TypedReply, TypedValue};
+use chinwag_client::typed::{TypedReply, TypedValue};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -51,16 +51,9 @@ fn manual_lists_every_command_with_its_bucket_kinds() {
             let (spec, command) = translate_entry(entry);
             let support = [BucketKind::Typed, BucketKind::Lww, BucketKind::Register].map(|kind| {
                 let check = |has_loose_conditions| {
-                    let default_expiry = Expiry::Never;
                     spec.check(
                         &command,
-                        &Database {
-                            number: 0,
-                            bucket: String::new(),
-                            kind,
-                            has_loose_conditions,
-                            default_expiry,
-                        },
+                        &Database { number: 0, bucket: String::new(), kind, has_loose_conditions },
                     )
                 };
                 match (check(false), check(kind.is_typed())) {

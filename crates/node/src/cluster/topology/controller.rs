@@ -97,7 +97,8 @@ impl TopologyController {
         let newest = &view.configuration;
         let is_new = |it: &NodeId| self.reconciled.get(it).copied() != view.process_id(*it);
         let mut awaited: BTreeSet<NodeId> = view.reachable().filter(is_new).collect();
-        if newest.needs_voter_change() || awaited.iter().any(|&node| !newest.is_current_member(node)) {
+        let has_new_node = awaited.iter().any(|&node| !newest.is_current_member(node));
+        if newest.needs_voter_change() || newest.needs_migration() || has_new_node {
             awaited.extend(newest.current_members());
         }
         awaited.extend(

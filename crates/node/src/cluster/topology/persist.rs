@@ -61,7 +61,7 @@ pub(crate) fn persist_configuration(
     // Write the acceptor statuses before the voter state: under an earlier configuration they allow no more
     // than the earlier statuses did.
     drop(store.put_metadata(metadata::ACCEPTOR_STATUSES, &metadata::encode(&voter_state.acceptor_statuses))?);
-    drop(store.put_metadata(metadata::VOTER_STATE, &metadata::encode(voter_state))?);
+    drop(store.put_metadata(metadata::VOTER_STATE, &voter_state.to_record())?);
     // The first primaries of a replica group have nothing to stream, unless they have lost a disk since.
     let is_new = |group| is_reset || before.placement(group).replicas().is_empty();
     let was_member =

@@ -50,10 +50,9 @@ impl Topology {
             match voter_state.vote(self.me, after, request) {
                 None => return PeerResponse::EpochMismatch,
                 Some(AcceptorReply::Immediate(response)) => return PeerResponse::Voted(response),
-                Some(AcceptorReply::AfterSync(response)) => (
-                    response,
-                    self.store.put_metadata(metadata::VOTER_STATE, &metadata::encode(&*voter_state)),
-                ),
+                Some(AcceptorReply::AfterSync(response)) => {
+                    (response, self.store.put_metadata(metadata::VOTER_STATE, &voter_state.to_record()))
+                }
             }
         };
         let durable = match commit {

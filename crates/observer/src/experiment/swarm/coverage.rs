@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use chinwag_protocol::register::{RegisterOperation, RegisterRequest};
 use chinwag_protocol::staleness::MaxStaleness;
 use chinwag_protocol::typed::{Expiry, TypedOp};
-use chinwag_protocol::wire::{Mutation, PutRequest, Request};
+use chinwag_protocol::wire::{
+    BucketRequest, ClusterRequest, KeyRequest, KeysRequest, NodeRequest, PlainWrite, ReadSelection, Request,
+    RoutingRequest, WriteIdentity, WriteRequest,
+};
 use serde::{Deserialize, Serialize};
 use strum::VariantArray as _;
 
@@ -67,66 +69,89 @@ impl SwarmFeature {
     /// Returns the reason if no case sends such requests.
     pub fn of_request(request: &Request) -> Result<Self, &'static str> {
         match request {
-            Request::Get { max_staleness: MaxStaleness::Bound(_), .. } => Ok(Self::BoundedReads),
-            Request::Put(PutRequest { mutation: Mutation::Put { idempotency_key: Some(_), .. }, .. }) => {
-                Ok(Self::IdempotentPuts)
+            Request::Key(KeyRequest::Read(read)) => Ok(match (&read.selection, read.max_staleness) {
+                (ReadSelection::Register, _) => Self::Registers,
+                (_, MaxStaleness::Bound(_)) => Self::BoundedReads,
+                (ReadSelection::Versions { .. }, _) => Self::Siblings,
+                (ReadSelection::Replies { .. }, _) => Self::Sets,
+            }),
+            Request::Key(KeyRequest::Write(write)) => Self::of_write(write),
+            Request::Key(KeyRequest::Resolve { .. }) | Request::Routing(RoutingRequest::FirstId) => {
+                Ok(Self::Registers)
             }
-            Request::Register(RegisterRequest { operation: RegisterOperation::Apply(_), .. }) => {
-                Ok(Self::RegisterLists)
+            Request::Keys(request) => Ok(match request {
+                KeysRequest::List(_) | KeysRequest::Poll(_) | KeysRequest::Compare(_) => Self::Listings,
+                KeysRequest::ListConflicts(_) => Self::Conflicts,
+                KeysRequest::Announce(_) | KeysRequest::Sync { .. } => Self::LiveRestores,
+                KeysRequest::Bulk(_) => Self::Backups,
+                KeysRequest::BeginErasure | KeysRequest::Erase(_) => Self::Erasure,
+            }),
+            Request::Bucket(BucketRequest::CreateBucket(_) | BucketRequest::DeleteBucket(_)) => {
+                Ok(Self::BucketDeletion)
             }
-            Request::Register(request) if request.expiry != Expiry::Never => Ok(Self::ExpiringRegisters),
-            Request::Get { .. }
-            | Request::Put(PutRequest { mutation: Mutation::Put { expiry: None, .. }, .. }) => {
-                Ok(Self::Siblings)
-            }
-            Request::Put(PutRequest { mutation: Mutation::Put { .. }, .. }) => Ok(Self::Ttls),
-            Request::Put(PutRequest { mutation: Mutation::PutSiblings { .. }, .. })
-            | Request::Announce(_)
-            | Request::Sync { .. } => Ok(Self::LiveRestores),
-            Request::BeginErasure | Request::Erase(_) => Ok(Self::Erasure),
-            Request::Put(PutRequest { mutation: Mutation::Apply(operations), .. }) => {
-                operations.first().map_or(Err("a request without operations is invalid"), Self::of_operation)
-            }
-            Request::Register(_) | Request::FirstId => Ok(Self::Registers),
-            Request::List(_) | Request::Poll(_) | Request::Compare(_) => Ok(Self::Listings),
-            Request::Reserved => Err("no supported release sends the request"),
-            Request::CreateBucket(_) | Request::DeleteBucket(_) => Ok(Self::BucketDeletion),
-            Request::ListConflicts(_) => Ok(Self::Conflicts),
-            Request::Access(_) => Ok(Self::Revocation),
-            Request::Bulk(_) => Ok(Self::Backups),
-            Request::Members
-            | Request::Ring { .. }
-            | Request::Locate { .. }
-            | Request::Dump { .. }
-            | Request::Repair(_)
-            | Request::AntiEntropy { .. }
-            | Request::Metrics
-            | Request::Status
-            | Request::QuickStatus
-            | Request::Links
-            | Request::HotKeys { .. }
-            | Request::Sizes
-            | Request::Upgrade
-            | Request::Buckets
-            | Request::SetBucket(_)
-            | Request::Ready => Ok(Self::Administration),
-            Request::ChangeRing(_) | Request::ChangeReplication(_) => {
+            Request::Cluster(ClusterRequest::Access(_)) => Ok(Self::Revocation),
+            Request::Routing(
+                RoutingRequest::Members
+                | RoutingRequest::Ring { .. }
+                | RoutingRequest::Locate { .. }
+                | RoutingRequest::Ready,
+            )
+            | Request::Bucket(
+                BucketRequest::Buckets
+                | BucketRequest::SetBucket(_)
+                | BucketRequest::Sizes
+                | BucketRequest::HotKeys { .. },
+            )
+            | Request::Node(
+                NodeRequest::Metrics
+                | NodeRequest::Dump { .. }
+                | NodeRequest::Repair(_)
+                | NodeRequest::AntiEntropy { .. },
+            )
+            | Request::Cluster(
+                ClusterRequest::Status { .. } | ClusterRequest::Links | ClusterRequest::Upgrade,
+            ) => Ok(Self::Administration),
+            Request::Cluster(ClusterRequest::ChangeRing(_) | ClusterRequest::ChangeReplication(_)) => {
                 Err("ring changes are injected as the faults `decommission`, `removal` and `resize`")
             }
-            Request::Recover { .. } | Request::Salvage { .. } => {
+            Request::Cluster(ClusterRequest::Recover { .. } | ClusterRequest::Salvage { .. }) => {
                 Err("a forced recovery gives up the guarantees that the cases check")
             }
-            Request::AcceptLostPartitions { .. } => {
+            Request::Cluster(ClusterRequest::AcceptLostPartitions { .. }) => {
                 Err("the check of disasters sends the request, after it has wiped several directories")
             }
-            Request::Init => Err("the cases start from a static member list"),
-            Request::RespAddresses | Request::ReportRefusals(_) => {
+            Request::Cluster(ClusterRequest::Init) => Err("the cases start from a static member list"),
+            Request::Routing(RoutingRequest::RespAddresses)
+            | Request::Node(NodeRequest::ReportRefusals(_)) => {
                 Err("the request concerns only Redis front ends")
             }
-            Request::WatchMembers { .. } | Request::Zones => {
+            Request::Node(NodeRequest::WatchMembers { .. }) | Request::Routing(RoutingRequest::Zones) => {
                 Err("the request only reads the state of one node")
             }
         }
+    }
+
+    fn of_write(write: &WriteRequest) -> Result<Self, &'static str> {
+        let plain = write.as_plain_write();
+        let expires =
+            matches!(plain, Some(PlainWrite { expiry: Some(expiry), .. }) if expiry != Expiry::Never);
+        Ok(match (write.is_for_register(), plain) {
+            (true, None) => Self::RegisterLists,
+            (true, Some(_)) if expires => Self::ExpiringRegisters,
+            (true, Some(_)) => Self::Registers,
+            _ if write.wants_replies => {
+                return write
+                    .operations
+                    .first()
+                    .map_or(Err("a request without operations is invalid"), Self::of_operation);
+            }
+            (false, None) => Self::LiveRestores,
+            (false, Some(_)) if matches!(write.identity, Some(WriteIdentity::IdempotencyKey(_))) => {
+                Self::IdempotentPuts
+            }
+            (false, Some(_)) if expires => Self::Ttls,
+            (false, Some(_)) => Self::Siblings,
+        })
     }
 
     const fn of_operation(operation: &TypedOp) -> Result<Self, &'static str> {

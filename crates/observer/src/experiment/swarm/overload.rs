@@ -15,7 +15,7 @@ use chinwag_fuzz_net::{NodeSupervisor as _, Slowdown};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{Frame, framed};
 use chinwag_protocol::staleness::MaxStaleness;
-use chinwag_protocol::wire::{Request, RequestOptions};
+use chinwag_protocol::wire::{ReadRequest, ReadSelection, Request, RequestOptions};
 use futures_util::future::try_join_all;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -327,21 +327,17 @@ fn schedule(per_second: u32) -> impl Iterator<Item = Instant> {
 
 /// Returns a get that causes no traffic between the nodes.
 fn local_get(key: String) -> Request {
-    Request::Get {
-        bucket: Some(BUCKET.to_owned()),
-        key: key.into(),
-        options: RequestOptions {
-            consistency: Consistency::One,
-            strict: false,
-            timeout_ms: 5000,
-            trace: None,
-            staleness: false,
-        },
+    let options = RequestOptions {
+        consistency: Consistency::One,
+        strict: false,
+        timeout_ms: 5000,
+        trace: None,
+        staleness: false,
+    };
+    let selection = ReadSelection::Versions { entries: Vec::new() };
+    Request::from(ReadRequest {
         local: true,
         max_staleness: MaxStaleness::Off,
-        include_metadata: false,
-        session: None,
-        accept_loss: false,
-        entries: Vec::new(),
-    }
+        ..ReadRequest::new(Some(BUCKET.to_owned()), key.into(), selection, options)
+    })
 }

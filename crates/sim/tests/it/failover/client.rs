@@ -42,6 +42,7 @@ async fn lost_connection_repeats_a_get_but_neither_a_put_nor_an_increment() {
     let application = cluster.application().with_timeout(LONG_TIMEOUT);
     let typed = application.bucket("typed");
     application.put("old", "value").await.unwrap();
+    typed.bucket_kind().await.unwrap();
     cluster.drop_responses("a");
     let (read, put, increment) = tokio::join!(
         values(&application, "old"),

@@ -92,6 +92,7 @@ async fn requests_of_one_group_are_all_admitted_or_all_rejected() {
     let mut cluster = typed_cluster().await;
     cluster.nodes.set_slowdown("a", Slowdown::new(5 * MILLISECOND_SLOWDOWN).unwrap());
     let client = gateway_client(&cluster).with_timeout(Duration::from_secs(2));
+    client.bucket_kind().await.unwrap();
     // Like a command with many keys, each group sends a second part once the first has its responses.
     let successes = async |number| {
         let group = client.new_group();

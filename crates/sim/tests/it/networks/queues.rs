@@ -9,7 +9,7 @@ use chinwag_client::{Client, Consistency, EndpointKind, ErrorCode};
 use chinwag_fuzz_net::{Bandwidth, Latency, LinkFaults, NodeSelector, Slowdown};
 use chinwag_protocol::codec;
 use chinwag_protocol::frame::{Frame, framed};
-use chinwag_protocol::wire::Request;
+use chinwag_protocol::wire::{Request, RoutingRequest};
 use futures_util::future::{join_all, try_join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -205,7 +205,10 @@ async fn client_that_reads_nothing_is_disconnected() {
     let (send, recv) = connection.open_bi().await.unwrap();
     let (_unread, requests, writing) = framed(&connection, send, recv, None);
     tokio::spawn(writing);
-    requests.send(Frame { call: 1, body: codec::encode(&Request::Members) }).await.unwrap();
+    requests
+        .send(Frame { call: 1, body: codec::encode(&Request::Routing(RoutingRequest::Members)) })
+        .await
+        .unwrap();
     assert!(timeout(Duration::from_secs(30), connection.closed()).await.is_err());
     let reason = timeout(Duration::from_secs(31), connection.closed()).await.unwrap().to_string();
     assert!(reason.contains("does not read its responses"), "{reason}");

@@ -20,6 +20,7 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 mod absent_keys;
+mod deadlines;
 mod removed_values;
 
 use crate::support::without_delete_retention;

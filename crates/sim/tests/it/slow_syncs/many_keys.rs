@@ -106,6 +106,25 @@ async fn redis_pipeline_shares_its_syncs_and_keeps_the_order_of_a_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn adjacent_writes_of_one_key_share_their_syncs_in_every_kind_of_bucket() {
+    let cluster = start(4).await;
+    let gateway = cluster.gateway('a');
+    let in_database = |number: u8, commands: &[String]| [&[format!("SELECT {number}")], commands].concat();
+    for typed_or_register in [0, 2] {
+        let commands = in_database(typed_or_register, &vec!["INCR n".to_owned(); 100]);
+        let (replies, elapsed) = pipeline(&gateway, &commands).await;
+        assert_eq!(replies[1..], Vec::from_iter((1..=100).map(|count| format!(":{count}"))));
+        assert_syncs(elapsed, 5);
+    }
+
+    let commands = Vec::from_iter((0..50).flat_map(|value| ["DEL k".to_owned(), format!("SET k {value}")]));
+    let (replies, elapsed) = pipeline(&gateway, &in_database(1, &commands)).await;
+    assert_eq!(replies[1..], [&[":0", "+OK"], &[":1", "+OK"].repeat(49)[..]].concat());
+    assert_syncs(elapsed, 5);
+    assert_eq!(values(&cluster.client('b'), "k").await, ["49"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn last_write_of_a_repeated_key_wins() {
     let cluster = start(4).await;
     let client = cluster.client('a');

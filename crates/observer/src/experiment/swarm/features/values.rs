@@ -8,7 +8,6 @@ use chinwag_client::typed::Expiry;
 use chinwag_client::{
     ChangeCursor, Client, Consistency, Expectation, Guarantees, KeySelector, RegisterError, RequestError,
 };
-use chinwag_protocol::wire::Capability;
 use tokio::time::{Instant, sleep};
 
 use super::{LONG_TTL, MERGING_KINDS, PAUSE, SHORT_TTL};
@@ -45,9 +44,8 @@ impl PossibleValues {
     }
 }
 
-/// The last acknowledged put wins, even against an earlier one whose outcome is unknown, unless the network may
-/// have delayed that put. A correction of all clocks does not change that, but a put may lose against an earlier one
-/// until all nodes have followed the correction. With one wrong clock, some put wins.
+/// The last acknowledged put wins, even against an earlier one whose outcome is unknown. A put may lose against an earlier one until all
+/// nodes have followed a correction of all clocks, which also moves the deadline of a delayed put. With one wrong clock, some put wins.
 pub(super) async fn overwrite(case: &mut Case<'_>) -> CaseResult {
     let bucket = case.pick(&["lww", "typed"]);
     let key = case.name.clone();
@@ -82,8 +80,10 @@ pub(super) async fn overwrite(case: &mut Case<'_>) -> CaseResult {
                 abandoned.clear();
             }
         }
-        let is_delayed = effect == WriteEffect::Possible && case.may_be_delayed(sent);
-        if is_delayed || effect != WriteEffect::Rejected && has_wrong_clock {
+        let may_miss_deadline = case.plan.has(SwarmFault::ClockCorrection) && case.may_be_delayed(sent);
+        if effect == WriteEffect::Possible && may_miss_deadline
+            || effect != WriteEffect::Rejected && has_wrong_clock
+        {
             possible.undecided.insert(value);
         } else if effect == WriteEffect::Possible {
             abandoned.insert(value);
@@ -122,7 +122,7 @@ pub(super) async fn change_register(case: &mut Case<'_>) -> CaseResult {
     let mut last_version = None;
     for number in 0..6 {
         let value = case.pick(&[true, true, false]).then(|| Bytes::from(number.to_string()));
-        let is_broad = number % 2 == 1 && case.plan.initial_version.supports(Capability::BroadExpectations);
+        let is_broad = number % 2 == 1;
         let expected = match (possible.last_acknowledged.clone(), &value) {
             (None, Some(_)) => Some(Expectation::Absent),
             (Some(_), Some(_)) if is_broad => {

@@ -1,9 +1,13 @@
-//! The encoding of configurations and buckets. A value keeps the bytes of older releases unless it has information
-//! that those releases lack.
+//! The first format of configurations and buckets, which releases 0.2 to 0.5 store and send. The types here are frozen.
+//!
+//! Those releases could not add a field, so some fields are part of another field's enum. Old data directories and all backups have this
+//! format. Until a cluster's version is raised beyond 0.5, its nodes also keep storing it, so that they can go back.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use chinwag_consensus::AcceptorState;
 use chinwag_membership::{ClusterParameters, KeySpace, NodeId, Partitioner, Partitions, ReplicationFactor};
 use serde::{Deserialize, Serialize};
 
@@ -11,25 +15,54 @@ use crate::classes::Classes;
 use crate::placement::Placements;
 use crate::{
     Bucket, BucketKind, BucketLifecycle, ClusterConfiguration, ClusterVersion, ConfigurationId,
-    ConfiguredMember, ReadPolicy, ReplicaGroup, ReplicationClass, StorageId,
+    ConfiguredMember, ReadPolicy, ReplicaGroup, ReplicationClass, StorageId, VoterState,
 };
 
 /// The version of a configuration before the first decision. The id of a cluster that is bootstrapped from a member list
 /// is a digest of that configuration, so all releases must encode it alike.
 pub(crate) const UNDECIDED_VERSION: ClusterVersion = ClusterVersion::V0_3;
 
+/// Returns true if this format can hold `configuration`.
+pub fn can_encode(configuration: &ClusterConfiguration) -> bool {
+    configuration.version <= ClusterVersion::V0_5
+}
+
 #[derive(Serialize, Deserialize)]
-pub(crate) struct EncodedConfiguration {
+pub(crate) struct EncodedVoterState {
+    configuration: EncodedConfiguration,
+    acceptor: AcceptorState<EncodedConfiguration>,
+}
+
+impl EncodedVoterState {
+    /// Returns `None` unless this format can hold `state`.
+    pub(crate) fn of(state: &VoterState) -> Option<Self> {
+        let can_hold = [&state.configuration].into_iter().chain(state.accepted()).all(|it| can_encode(it));
+        can_hold.then(|| Self {
+            configuration: state.configuration.clone().into(),
+            acceptor: state.acceptor.clone().map(Into::into),
+        })
+    }
+}
+
+impl From<EncodedVoterState> for VoterState {
+    fn from(EncodedVoterState { configuration, acceptor }: EncodedVoterState) -> Self {
+        Self { acceptor: acceptor.map(Into::into), ..Self::new(configuration) }
+    }
+}
+
+/// A configuration that this format [can hold](can_encode).
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EncodedConfiguration {
     id: ConfigurationId,
     parameters: EncodedParameters,
     members: BTreeMap<NodeId, ConfiguredMember>,
     voters: BTreeMap<NodeId, Option<StorageId>>,
     /// The field `n` of a bucket holds its class.
-    buckets: Vec<Bucket>,
+    buckets: Vec<EncodedBucket>,
     placements: Placements,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct EncodedParameters {
     partitions: Partitions,
     partitioner: Partitioner,
@@ -39,7 +72,7 @@ struct EncodedParameters {
 
 /// The encoding of the key space, together with the cluster version. Every configuration contains this enum, so a
 /// release fails to decode the configurations of later versions.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum EncodedKeySpace {
     /// [`KeySpace::Bytes`] at version 0.3.
@@ -59,16 +92,10 @@ enum EncodedKeySpace {
         factors: BTreeMap<ReplicationClass, ReplicationFactor>,
         targets: Vec<(ReplicaGroup, Vec<usize>)>,
     },
-    /// Version 0.6. The fields that this version adds to a configuration belong in this variant.
-    V0_6 {
-        key_space: KeySpace,
-        factors: BTreeMap<ReplicationClass, ReplicationFactor>,
-        targets: Vec<(ReplicaGroup, Vec<usize>)>,
-    },
 }
 
-impl From<ClusterConfiguration> for EncodedConfiguration {
-    fn from(configuration: ClusterConfiguration) -> Self {
+impl From<Arc<ClusterConfiguration>> for EncodedConfiguration {
+    fn from(configuration: Arc<ClusterConfiguration>) -> Self {
         let ClusterConfiguration {
             id,
             version,
@@ -78,7 +105,7 @@ impl From<ClusterConfiguration> for EncodedConfiguration {
             mut buckets,
             classes,
             placements,
-        } = configuration;
+        } = Arc::unwrap_or_clone(configuration);
         for bucket in &mut buckets {
             bucket.n =
                 bucket.lifecycle.class.and_then(|class| ReplicationFactor::new(class).ok()).or(bucket.n);
@@ -90,15 +117,21 @@ impl From<ClusterConfiguration> for EncodedConfiguration {
             (ClusterVersion::V0_3, KeySpace::Bytes) => EncodedKeySpace::Bytes,
             (ClusterVersion::V0_3, KeySpace::Integers) => EncodedKeySpace::Integers,
             (ClusterVersion::V0_4, key_space) => EncodedKeySpace::V0_4 { key_space, factors, targets },
-            (ClusterVersion::V0_5, key_space) => EncodedKeySpace::V0_5 { key_space, factors, targets },
-            (ClusterVersion::V0_6, key_space) => EncodedKeySpace::V0_6 { key_space, factors, targets },
+            (_, key_space) => EncodedKeySpace::V0_5 { key_space, factors, targets },
         };
         let parameters = EncodedParameters { partitions, partitioner, key_space, n };
-        Self { id, parameters, members, voters, buckets, placements }
+        Self {
+            id,
+            parameters,
+            members,
+            voters,
+            buckets: buckets.into_iter().map(Into::into).collect(),
+            placements,
+        }
     }
 }
 
-impl From<EncodedConfiguration> for ClusterConfiguration {
+impl From<EncodedConfiguration> for Arc<ClusterConfiguration> {
     fn from(encoded: EncodedConfiguration) -> Self {
         let EncodedConfiguration { id, parameters, members, voters, buckets, mut placements } = encoded;
         let mut classes = Classes::default();
@@ -107,24 +140,23 @@ impl From<EncodedConfiguration> for ClusterConfiguration {
             EncodedKeySpace::Bytes | EncodedKeySpace::Integers => ClusterVersion::V0_3,
             EncodedKeySpace::V0_4 { .. } => ClusterVersion::V0_4,
             EncodedKeySpace::V0_5 { .. } => ClusterVersion::V0_5,
-            EncodedKeySpace::V0_6 { .. } => ClusterVersion::V0_6,
         };
         let key_space = match key_space {
             EncodedKeySpace::Bytes => KeySpace::Bytes,
             EncodedKeySpace::Integers => KeySpace::Integers,
             EncodedKeySpace::V0_4 { key_space, factors, targets }
-            | EncodedKeySpace::V0_5 { key_space, factors, targets }
-            | EncodedKeySpace::V0_6 { key_space, factors, targets } => {
+            | EncodedKeySpace::V0_5 { key_space, factors, targets } => {
                 classes.factors = factors;
                 placements.unpack_targets(targets, &Vec::from_iter(members.keys().copied()));
                 key_space
             }
         };
         let parameters = ClusterParameters { partitions, partitioner, key_space, initial_n: n };
+        let buckets = buckets.into_iter().map(Into::into).collect();
         let mut configuration =
-            Self { id, version, parameters, members, voters, buckets, classes, placements };
+            ClusterConfiguration { id, version, parameters, members, voters, buckets, classes, placements };
         configuration.index_classes();
-        configuration
+        Self::new(configuration)
     }
 }
 
@@ -168,8 +200,9 @@ impl EncodedKind {
     }
 }
 
-#[derive(Serialize, Deserialize)]
-pub(crate) struct EncodedBucket {
+/// A bucket, without its class.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EncodedBucket {
     name: String,
     kind: EncodedKind,
     n: Option<ReplicationFactor>,
@@ -219,5 +252,28 @@ impl From<EncodedBucket> for Bucket {
             read_policy: encoded.read_policy,
             lifecycle: encoded.lifecycle,
         }
+    }
+}
+
+/// Encodes a `Vec<Bucket>` in this format, for `#[serde(with)]`.
+pub mod buckets {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::{Bucket, EncodedBucket};
+
+    /// Encodes `buckets`.
+    ///
+    /// # Errors
+    /// Returns the error of `serializer`.
+    pub fn serialize<S: Serializer>(buckets: &[Bucket], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(buckets.iter().cloned().map(EncodedBucket::from))
+    }
+
+    /// Decodes a list of buckets.
+    ///
+    /// # Errors
+    /// Returns the error of `deserializer`.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Bucket>, D::Error> {
+        Ok(Vec::<EncodedBucket>::deserialize(deserializer)?.into_iter().map(Into::into).collect())
     }
 }
