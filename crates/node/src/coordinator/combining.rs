@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
-use turns::{Group, KeyTurns, Turn, WaitingRequest};
+use turns::{Group, KeyTurns, Turn, WaitingRequest, is_large};
 
 use super::Coordinator;
 use super::outcomes::{RequestOutcomes, Responder};
@@ -87,15 +87,15 @@ impl BusyKeys {
         self.0.lock().values_mut().for_each(|busy| busy.turns.drop_waiting());
     }
 
-    /// Calls `change` with the entry of `key`, which is new if the key is not busy. Forgets the key if it is then unused.
-    fn update<T>(&self, key: &StoreKey, change: impl FnOnce(&mut BusyKey) -> T) -> T {
+    /// Calls `change` with the entry of `key`, and forgets the key if it is then unused. Returns `None` if the key is not busy.
+    fn update<T>(&self, key: &StoreKey, change: impl FnOnce(&mut BusyKey) -> T) -> Option<T> {
         let mut keys = self.0.lock();
-        let busy = keys.entry(key.clone()).or_default();
+        let busy = keys.get_mut(key)?;
         let result = change(busy);
         if busy.turns.is_unused() {
             keys.remove(key);
         }
-        result
+        Some(result)
     }
 }
 
@@ -240,22 +240,23 @@ impl Coordinator {
     /// Lets the requests of a large set or hash take turns, because a get has found that its replicas differ. `state` is
     /// that of one replica.
     pub(super) fn record_divergence(&self, key: &StoreKey, state: &KeyState) {
-        if state.siblings().len() >= COLLECTION_SIBLINGS_MIN {
+        if state.siblings().len() >= COLLECTION_SIBLINGS_MIN && is_large(state.weight()) {
             self.add_to_turns(key, |turns| turns.record_divergence(state.weight(), Instant::now()));
         }
     }
 
-    /// Calls `add`, which may make `key` busy, and spawns the task that serves the key's turns if they begin.
+    /// Calls `add`, which makes `key` busy, and spawns the task that serves the key's turns if they begin.
     fn add_to_turns<T>(
         &self,
         key: &StoreKey,
         add: impl FnOnce(&mut KeyTurns<WaitingPut, WaitingGet>) -> T,
     ) -> T {
-        let (result, begun) = self.busy_keys.update(key, |BusyKey { turns, rescheduled }| {
-            let had_turns = turns.next_turn_at().is_some();
-            let result = add(turns);
-            (result, turns.next_turn_at().filter(|_| !had_turns).map(|_| rescheduled.clone()))
-        });
+        let mut keys = self.busy_keys.0.lock();
+        let BusyKey { turns, rescheduled } = keys.entry(key.clone()).or_default();
+        let had_turns = turns.next_turn_at().is_some();
+        let result = add(turns);
+        let begun = (!had_turns && turns.next_turn_at().is_some()).then(|| rescheduled.clone());
+        drop(keys);
         if let Some(rescheduled) = begun
             && let Some(this) = self.this.upgrade()
         {
@@ -270,7 +271,7 @@ impl Coordinator {
 
     /// Starts the waiting requests of a key in turns, until no further turn is scheduled.
     async fn serve_turns(&self, key: &StoreKey, rescheduled: &Notify) {
-        while let Some(due) = self.busy_keys.update(key, |busy| busy.turns.next_turn_at()) {
+        while let Some(due) = self.busy_keys.update(key, |busy| busy.turns.next_turn_at()).flatten() {
             if due <= Instant::now() {
                 // The requests that have already arrived join the turn.
                 yield_now().await;
@@ -279,7 +280,10 @@ impl Coordinator {
             }
             let take =
                 |BusyKey { turns, .. }: &mut BusyKey| (turns.take_turn(Instant::now()), turns.next_turn_at());
-            let (Turn { late_writes, gets, writes }, next_turn_at) = self.busy_keys.update(key, take);
+            let Some((Turn { late_writes, gets, writes }, next_turn_at)) = self.busy_keys.update(key, take)
+            else {
+                break;
+            };
             for write in late_writes {
                 let error = ErrorResponse::overloaded("too many writes wait for this key")
                     .with_hint("retry after a short delay, or divide the value among several keys");
