@@ -188,7 +188,7 @@ fn node_module_dependencies_match_the_architecture() {
         let text = std::fs::read_to_string(path).unwrap();
         for name in text.split("crate::").skip(1) {
             let name = name.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
-            assert_ne!(name, "node", "{} names what puts it together", path.display());
+            assert!(!["node", "peer_protocol"].contains(&name), "{} may not name {name}", path.display());
             if name != part && folders.contains(name) {
                 assert!(allowed.contains(&name), "{} may not name {name}", path.display());
                 used.insert((part.to_owned(), name.to_owned()));

@@ -14,6 +14,8 @@ pub use client_response::PreviousResponse;
 pub use peer::{PreviousPeerRequest, PreviousPeerResponse};
 pub(crate) use put::ReplacedReads;
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use chinwag_protocol::wire::Request;
 use chinwag_protocol::{PROTOCOL_LEVEL, codec, protocol_level};
@@ -35,21 +37,41 @@ pub(crate) fn decode_peer_request(bytes: &[u8]) -> Option<PeerRequest> {
     codec::decode::<PreviousPeerRequest>(bytes).ok()?.into_current()
 }
 
-/// Converts an encoded [`PeerRequest`]. Returns `None` if the previous release lacks the request.
-pub(crate) fn convert_peer_request(bytes: &[u8]) -> Option<Bytes> {
-    PreviousPeerRequest::of(codec::decode(bytes).ok()?).as_ref().map(codec::encode)
+/// Converts the encoded calls on one connection to a peer, if that peer runs the previous release.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CallConverter {
+    is_needed: bool,
 }
 
-/// Converts the response of a peer to an encoded [`PeerResponse`]. If the response is malformed, so is the result.
-pub(crate) fn convert_peer_response(bytes: &[u8]) -> Bytes {
-    let response: Option<PeerResponse> =
-        codec::decode(bytes).ok().and_then(PreviousPeerResponse::into_current);
-    response.as_ref().map(codec::encode).unwrap_or_default()
+impl CallConverter {
+    pub(crate) fn of(connection: &quinn::Connection) -> Self {
+        Self { is_needed: is_spoken_on(connection) }
+    }
+
+    /// Converts an encoded [`PeerRequest`]. Returns `None` if the peer's release lacks the request.
+    pub(crate) fn request(self, bytes: &Bytes) -> Option<Cow<'_, Bytes>> {
+        if !self.is_needed {
+            return Some(Cow::Borrowed(bytes));
+        }
+        Some(Cow::Owned(codec::encode(&PreviousPeerRequest::of(codec::decode(bytes).ok()?)?)))
+    }
+
+    /// Converts the peer's response to an encoded [`PeerResponse`]. If the response is malformed, so is the result.
+    pub(crate) fn response(self, bytes: Bytes) -> Bytes {
+        if !self.is_needed {
+            return bytes;
+        }
+        let response: Option<PeerResponse> =
+            codec::decode(&bytes).ok().and_then(PreviousPeerResponse::into_current);
+        response.as_ref().map(codec::encode).unwrap_or_default()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const CONVERTER: CallConverter = CallConverter { is_needed: true };
 
     /// Returns the bytes of the fixtures of one type of `message`, each with its description.
     fn fixtures(message: &str) -> impl Iterator<Item = (Vec<u8>, &str)> {
@@ -80,9 +102,7 @@ mod tests {
     fn peer_request_is_unchanged_by_both_conversions() {
         let is_unchanged = |bytes: &[u8]| {
             let request = decode_peer_request(bytes).map(|request| codec::encode(&request));
-            request
-                .and_then(|request| convert_peer_request(&request))
-                .is_some_and(|converted| converted == bytes)
+            request.is_some_and(|request| CONVERTER.request(&request).is_some_and(|it| *it == bytes))
         };
         let changed = fixtures("PeerRequest").filter(|(bytes, _)| !is_unchanged(bytes));
         let names = changed.map(|(_, description)| description.split(['{', '(']).next().unwrap());
@@ -92,7 +112,7 @@ mod tests {
     #[test]
     fn peer_response_is_unchanged_by_both_conversions() {
         let is_unchanged = |bytes: &[u8]| {
-            let response = codec::decode::<PeerResponse>(&convert_peer_response(bytes));
+            let response = codec::decode::<PeerResponse>(&CONVERTER.response(bytes.to_vec().into()));
             response.is_ok_and(|response| codec::encode(&PreviousPeerResponse::from(response)) == bytes)
         };
         let changed = fixtures("PeerResponse").filter(|(bytes, _)| !is_unchanged(bytes));

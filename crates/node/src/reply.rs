@@ -20,7 +20,6 @@ use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 use crate::cluster_time::ClusterTime;
 use crate::counters::{QueueHighWaterMarks, RejectionCounters};
 use crate::gate::{Deadline, Gate, Ticket, memory_for, shutting_down};
-use crate::peer_protocol::PeerResponse;
 use crate::previous_release::{PreviousPeerResponse, PreviousResponse};
 
 /// The number of a stream's request permits that deliberately delayed responses may never use.
@@ -32,6 +31,12 @@ const WAITING_WATCH_BYTES: usize = 5 << 10;
 pub(crate) trait ReadRepeater: Send + Sync {
     /// Executes `read` once `bytes` of memory are reserved, or rejects it.
     fn repeat_read(self: Arc<Self>, read: Request, bytes: usize, reply: ClientReply);
+}
+
+/// The response to a peer, whose type belongs to a higher layer.
+pub(crate) trait PeerReply: Serialize + Clone + Into<PreviousPeerResponse> {
+    /// Returns the response that replaces one which could not be queued.
+    fn unsent(error: EnqueueError) -> Self;
 }
 
 /// A client's request that changes nothing, and can therefore start again.
@@ -81,7 +86,7 @@ impl ResponseStream {
 
     /// Sends the response to a peer's `call`. Sends an error instead if the response exceeds the message size limit, or if it is
     /// large and earlier responses have used up the peer's memory.
-    pub(crate) fn send(&self, call: u64, response: &PeerResponse) {
+    pub(crate) fn send<R: PeerReply>(&self, call: u64, response: &R) {
         let admit = |length, ahead: QueuedFrames| {
             if length <= SMALL_BYTES_MAX || !ahead.is_full() {
                 return Ok(Some(self.memory.charge(length)));
@@ -89,7 +94,7 @@ impl ResponseStream {
             self.memory.try_reserve(length).map(Some).ok_or(EnqueueError::Full)
         };
         if let Err(error) = self.push_to_peer(call, response, admit) {
-            self.push_to_peer(call, &PeerResponse::unsent(error), |length, _| self.overdraw(length)).ok();
+            self.push_to_peer(call, &R::unsent(error), |length, _| self.overdraw(length)).ok();
         }
     }
 
@@ -106,11 +111,11 @@ impl ResponseStream {
     fn push_to_peer(
         &self,
         call: u64,
-        response: &PeerResponse,
+        response: &impl PeerReply,
         admit: impl FnOnce(usize, QueuedFrames) -> FrameAdmission,
     ) -> Result<(), EnqueueError> {
         if self.is_previous_release {
-            return self.push(call, &PreviousPeerResponse::from(response.clone()), admit);
+            return self.push(call, &response.clone().into(), admit);
         }
         self.push(call, response, admit)
     }
@@ -162,7 +167,7 @@ pub(crate) struct ReplyHandle {
 
 impl ReplyHandle {
     /// See [`ResponseStream::send`].
-    pub(crate) fn send(self, response: &PeerResponse) {
+    pub(crate) fn send(self, response: &impl PeerReply) {
         self.stream.send(self.call, response);
     }
 

@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::links::LinkCheck;
 pub use crate::cluster_time::TimeResponse;
+use crate::reply::PeerReply;
 
 /// A request from one node to another. A request with an epoch tag is served only if the receiver has the
 /// same tag.
@@ -526,9 +527,8 @@ pub struct RespReport {
     pub(crate) refusals: BTreeMap<String, u64>,
 }
 
-impl PeerResponse {
-    /// Returns the response that replaces one which could not be queued.
-    pub(crate) fn unsent(error: EnqueueError) -> Self {
+impl PeerReply for PeerResponse {
+    fn unsent(error: EnqueueError) -> Self {
         match error {
             EnqueueError::Full => Self::ResponseDropped,
             EnqueueError::TooLong | EnqueueError::Closed => {
@@ -536,7 +536,9 @@ impl PeerResponse {
             }
         }
     }
+}
 
+impl PeerResponse {
     /// Decodes a response. Unlike [`codec::decode`], this function is not compiled again in each calling crate.
     ///
     /// # Errors

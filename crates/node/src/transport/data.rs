@@ -1,7 +1,6 @@
 //! The connection pool for requests to peers. Connections are opened on demand and reused, and each has a few
 //! long-lived framed streams.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -23,7 +22,7 @@ use tracing::Instrument;
 
 use crate::context::TaskGroup;
 use crate::counters::QueueHighWaterMarks;
-use crate::previous_release;
+use crate::previous_release::CallConverter;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::live_peers::LivePeers;
 use crate::transport::serve::OPENING_CALL;
@@ -97,14 +96,14 @@ pub(crate) trait RawResponseHandler: std::fmt::Debug + Send + Sync {
 struct ConnectionHandler {
     address: SocketAddr,
     connection: quinn::Connection,
-    is_previous_release: bool,
+    converter: CallConverter,
     handler: Arc<dyn RawResponseHandler>,
 }
 
 impl ResponseListener for ConnectionHandler {
     fn on_response(&self, tag: u64, result: Result<Bytes, CallError>) {
         let result = result.map_err(|error| from_call_error(self.address, &self.connection, &error));
-        self.handler.on_response(tag, result.map(|body| convert_response(self.is_previous_release, body)));
+        self.handler.on_response(tag, result.map(|body| self.converter.response(body)));
     }
 }
 
@@ -113,28 +112,7 @@ impl ResponseListener for ConnectionHandler {
 pub(crate) struct PeerStream {
     pub(crate) connection: quinn::Connection,
     pub(crate) caller: Caller,
-    is_previous_release: bool,
-}
-
-/// Returns an encoded request in the form that the peer at `address` knows.
-fn convert_request(
-    address: SocketAddr,
-    is_previous_release: bool,
-    body: &Bytes,
-) -> Result<Cow<'_, Bytes>, PeerConnectionError> {
-    if !is_previous_release {
-        return Ok(Cow::Borrowed(body));
-    }
-    let converted = previous_release::convert_peer_request(body).map(Cow::Owned);
-    converted.ok_or_else(|| PeerConnectionError::Rejected {
-        address,
-        reason: format!("the node must be upgraded to release {}", ClusterVersion::NEWEST),
-    })
-}
-
-/// Returns a peer's encoded response in the form of this release.
-fn convert_response(is_previous_release: bool, body: Bytes) -> Bytes {
-    if is_previous_release { previous_release::convert_peer_response(&body) } else { body }
+    converter: CallConverter,
 }
 
 /// The connections to all peers, by address.
@@ -177,7 +155,7 @@ struct OpenConnection {
     large_requests: Caller,
     transfers: Caller,
     cluster: PeerCluster,
-    is_previous_release: bool,
+    converter: CallConverter,
     opened_at: Instant,
     /// The index of the stream that carried the last request.
     current: usize,
@@ -225,11 +203,7 @@ impl OpenConnection {
     /// Returns handles to the connection and to the stream for the next call of `kind`.
     fn handles(&mut self, kind: CallKind) -> Result<PeerStream, PeerConnectionError> {
         let caller = self.next(kind)?.clone();
-        Ok(PeerStream {
-            connection: self.connection.clone(),
-            caller,
-            is_previous_release: self.is_previous_release,
-        })
+        Ok(PeerStream { connection: self.connection.clone(), caller, converter: self.converter })
     }
 
     fn is_usable(&self) -> bool {
@@ -274,7 +248,7 @@ impl ConnectionPool {
     ) {
         let kind = kind.with_body(body);
         let enqueue = |open: &mut OpenConnection| {
-            let body = convert_request(address, open.is_previous_release, body).ok()?;
+            let body = open.converter.request(body)?;
             let caller = open.next(kind).ok()?;
             caller.send_tagged(tag, deadline, &body).ok().map(|()| caller.queued())
         };
@@ -289,8 +263,8 @@ impl ConnectionPool {
         let sending = async move {
             let sent = match pool.open(address, kind).await {
                 Ok(_) if Instant::now() >= deadline => return,
-                Ok(PeerStream { connection, caller, is_previous_release }) => {
-                    convert_request(address, is_previous_release, &body).and_then(|body| {
+                Ok(PeerStream { connection, caller, converter }) => {
+                    converter.request(&body).ok_or_else(|| needs_upgrade(address)).and_then(|body| {
                         let sent = caller.send_tagged(tag, deadline, &body);
                         sent.map_err(|error| from_call_error(address, &connection, &error))
                     })
@@ -386,11 +360,10 @@ impl ConnectionPool {
         request: &(impl Serialize + Sync),
     ) -> Result<Bytes, PeerConnectionError> {
         let body = codec::encode(request);
-        let PeerStream { connection, caller, is_previous_release } =
-            self.open(address, kind.with_body(&body)).await?;
-        let body = convert_request(address, is_previous_release, &body)?;
+        let PeerStream { connection, caller, converter } = self.open(address, kind.with_body(&body)).await?;
+        let body = converter.request(&body).ok_or_else(|| needs_upgrade(address))?;
         self.queues.request_frames.record(caller.queued() + 1);
-        let response = caller.call(&body).await.map(|body| convert_response(is_previous_release, body));
+        let response = caller.call(&body).await.map(|body| converter.response(body));
         response.map_err(|error| {
             if let Some(rejection) = certificate_rejection(&connection) {
                 self.endpoint.mismatches.record(address, &rejection);
@@ -512,13 +485,9 @@ impl ConnectionPool {
         };
         self.levels.lock().extend(protocol_level(&connection).map(|level| (address, level)));
         let handler = self.handler.get().cloned();
-        let is_previous_release = previous_release::is_spoken_on(&connection);
-        let connection_handler = |handler| ConnectionHandler {
-            address,
-            connection: connection.clone(),
-            is_previous_release,
-            handler,
-        };
+        let converter = CallConverter::of(&connection);
+        let connection_handler =
+            |handler| ConnectionHandler { address, connection: connection.clone(), converter, handler };
         let listener =
             handler.map(|handler| Arc::new(connection_handler(handler)) as Arc<dyn ResponseListener>);
         let mut callers = Vec::new();
@@ -532,7 +501,7 @@ impl ConnectionPool {
         let transfers = callers.remove(STREAMS).with_stall_timeout(STALL_TIMEOUT);
         Ok(OpenConnection {
             cluster: PeerCluster::of(&connection),
-            is_previous_release,
+            converter,
             opened_at: Instant::now(),
             connection,
             large_requests: callers.remove(STREAMS),
@@ -541,6 +510,11 @@ impl ConnectionPool {
             current: 0,
         })
     }
+}
+
+fn needs_upgrade(address: SocketAddr) -> PeerConnectionError {
+    let reason = format!("the node must be upgraded to release {}", ClusterVersion::NEWEST);
+    PeerConnectionError::Rejected { address, reason }
 }
 
 fn from_dial_error(address: SocketAddr, error: &DialError) -> PeerConnectionError {
