@@ -1,5 +1,6 @@
 //! Tests that this build reads the data directories, backups, histories and saved results of all releases since 0.2.0.
 //! The scripts in `tests/fixtures` have created the files of each release, and show what was written.
+//! `raised-data.tar.gz` is a release's data directory after each later release up to 0.5.0 has opened it and raised its version.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -105,11 +106,15 @@ async fn old_cluster_migrates_when_its_missing_member_is_removed() {
 
 #[tokio::test]
 async fn node_starts_on_the_data_directory_of_each_release() {
-    for release in releases() {
-        let mut cluster = with_data_directories(&release.join("data.tar.gz"), &["a"]).await;
+    let archives =
+        releases().into_iter().flat_map(|it| ["data.tar.gz", "raised-data.tar.gz"].map(|name| it.join(name)));
+    let archives = Vec::from_iter(archives.filter(|archive| archive.exists()));
+    assert_eq!(archives.len(), releases().len() + 3);
+    for archive in archives {
+        let mut cluster = with_data_directories(&archive, &["a"]).await;
         cluster.add("a", &["--n", "1"]).await;
         cluster.wait_until_stable().await;
-        assert_has_the_written_data(&cluster, &release).await;
+        assert_has_the_written_data(&cluster, archive.parent().unwrap()).await;
         let status = cluster.run("a", &["cluster", "status"]).await.stdout;
         assert!(String::from_utf8_lossy(&status).contains("run `chinwag cluster upgrade`"));
         assert!(cluster.run("a", &["cluster", "upgrade"]).await.text().contains("has version 0.6"));

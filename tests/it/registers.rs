@@ -50,6 +50,11 @@ async fn register_stays_consistent_across_crash_restart_and_join() {
         json!({"key": "leader", "version": 6, "siblings": [{"value": "kim"}]})
     );
     assert_eq!(run_in_register_bucket(&cluster, "a", "get leader --raw").await.text(), "kim");
+    for node in ["a", "b", "c", "d"] {
+        let metrics = cluster.run(node, &["cluster", "metrics"]).await;
+        let invalid = Vec::from_iter(metrics.text().lines().filter(|it| it.contains(r#"outcome="invalid""#)));
+        assert!(!invalid.is_empty() && invalid.iter().all(|it| it.ends_with(" 0")), "{node}: {invalid:?}");
+    }
     run_in_register_bucket(&cluster, "a", "put leader x --context YQ")
         .await
         .assert_failed(2, &["omit --context"]);

@@ -184,6 +184,20 @@ fn dead_joining_node_blocks_move_and_its_removal_cancels_move() {
     }
 }
 
+/// The record has a bucket with its own settings, and a fourth member that is joining.
+#[test]
+fn stored_voter_state_of_format_2_keeps_its_bytes() {
+    let record = include_bytes!("tests/voter_state_2.bin");
+    let state = VoterState::from_record(record).unwrap();
+    assert!(record.starts_with(b"voter state 2\n"));
+    assert_eq!(state.to_record(), record);
+    let configuration = ClusterConfiguration::clone(&state.configuration);
+    let wide = configuration.buckets().iter().find(|bucket| bucket.name == "wide").unwrap();
+    assert_eq!((wide.kind, wide.db, wide.delete_retention.as_secs()), (BucketKind::Lww, Some(2), 3600));
+    assert_eq!(configuration.current_members().count(), 4);
+    assert!(TestCluster { configuration, running: NodeReports::new() }.moving() > 0);
+}
+
 #[test]
 fn unsafe_and_invalid_changes_are_rejected() {
     let mut cluster = TestCluster::uniform(3);
