@@ -13,6 +13,7 @@ use chinwag_protocol::register::{
     Expectation, OperationId, RegisterOutcome, RegisterResponse, RegisterValue, RegisterVersion,
 };
 use chinwag_protocol::session::WireSessionToken;
+use chinwag_protocol::stall::WriteScope;
 use chinwag_protocol::tls::{DialError, certificate_rejection};
 use chinwag_protocol::typed::{Expiry, Ttl, TypedOp};
 use chinwag_protocol::wire::{
@@ -20,7 +21,7 @@ use chinwag_protocol::wire::{
     WriteIdentity, WriteRequest,
 };
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::failover::{RESPONSE_GRACE, send_in_process, send_queue_error};
 use super::request::update_session_token;
@@ -497,7 +498,7 @@ impl<'a> RegisterAttempts<'a> {
     }
 
     /// Tries the key's replicas and the contact node in turn, until one responds, an error is not retryable,
-    /// or the timeout expires.
+    /// or the timeout or the write's own deadline expires.
     async fn send_with_retries(&mut self, mut request: Request) -> Result<Response, RequestError> {
         let client = self.client;
         client.authorize(&request)?;
@@ -511,6 +512,8 @@ impl<'a> RegisterAttempts<'a> {
             }
         };
         connections.announce_bucket(&client.bucket, Instant::now() + self.time_left() + RESPONSE_GRACE).await;
+        // An attempt whose connection was lost can be ordered until its end, so no timeout is reported before then.
+        let mut lost_until = None;
         loop {
             // Finding the route leaves at least half of the remaining time for the operation.
             let routed_by = Instant::now() + self.time_left() / 2;
@@ -528,15 +531,25 @@ impl<'a> RegisterAttempts<'a> {
                 }
             };
             let attempt_timeout = attempt_timeout.min(self.time_left());
+            let attempt_end = Instant::now() + attempt_timeout + RESPONSE_GRACE;
             let error = match &node {
-                Ok(node) => match call_node(node, &mut request, attempt_timeout).await {
+                Ok(node) => match call_node(node, &mut request, attempt_timeout, attempt_end).await {
                     Ok(response) => return Ok(response),
                     Err(error) => error,
                 },
                 Err((address, reason)) => RequestError::from_dial(*address, reason.clone()),
             };
             self.may_be_applied |= !error.nothing_changed();
-            let is_retryable = error.is_retryable();
+            let write = request.as_write();
+            if matches!(error, RequestError::ConnectionLost(_))
+                && write.is_some_and(|write| write.scope() == WriteScope::Any)
+            {
+                lost_until = lost_until.max(Some(attempt_end));
+            }
+            let is_late = write
+                .and_then(|write| write.deadline_ms)
+                .is_some_and(|deadline_ms| client.ordering_time_ms() > Some(deadline_ms));
+            let is_retryable = error.is_retryable() && !is_late;
             if is_retryable && let Ok(node) = &node {
                 connections.mark_rings_stale();
                 if connections.address_count() > 1 {
@@ -546,6 +559,9 @@ impl<'a> RegisterAttempts<'a> {
             let fails_fast =
                 request.is_read() && client.fails_fast && !has_alternative && error.is_node_failure();
             if !is_retryable || fails_fast || !self.has_time() {
+                if let Some(end) = lost_until {
+                    sleep_until(end).await;
+                }
                 return Err(error);
             }
             attempt += 1;
@@ -570,11 +586,11 @@ async fn call_node(
     node: &NodeConnection,
     request: &mut Request,
     attempt_timeout: Duration,
+    end: Instant,
 ) -> Result<Response, RequestError> {
     let address = node.address;
     set_timeout(request, attempt_timeout);
-    let deadline = Instant::now() + attempt_timeout + RESPONSE_GRACE;
-    let error = match timeout_at(deadline, node.call_by(request, deadline)).await {
+    let error = match timeout_at(end, node.call_by(request, end)).await {
         Ok(Ok(response)) => return response,
         Ok(Err(error)) => error,
         Err(_elapsed) => return Err(RequestError::TimedOut(address)),

@@ -12,7 +12,7 @@ use chinwag_sim::virtual_time_runtime;
 use futures_util::future::join_all;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Cluster, SETTLE_TIME, bucket};
 
@@ -122,12 +122,34 @@ async fn first_write_of_a_client_has_a_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn register_write_that_loses_its_connection_times_out_after_its_deadline() {
+    let cluster = cluster_with_buckets().await;
+    let [host, node] = [HOST, "a"].map(|name| NodeSelector::nodes([name]));
+    let set_latency = |millis| {
+        let latency = Latency::Fixed(Duration::from_millis(millis));
+        cluster.nodes.network().set_links(&host, &node, LinkFaults { latency, ..LinkFaults::default() });
+    };
+    let client = remote_client(&cluster, "a");
+    // The client closes a connection that has been silent for 400 ms.
+    for latency_ms in (450..800).step_by(50) {
+        set_latency(1);
+        write(&client.clone().with_timeout(SETTLE_TIME), BucketKind::Register, "first").await.unwrap();
+        sleep(SETTLE_TIME).await;
+        set_latency(latency_ms);
+        write(&client, BucketKind::Register, "old").await.unwrap_err();
+        write(cluster.at("b"), BucketKind::Register, "new").await.unwrap();
+        sleep(SETTLE_TIME).await;
+        assert_eq!(read(cluster.at("b"), BucketKind::Register).await.unwrap(), "new", "{latency_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn passed_deadline_is_a_rejection_that_changes_nothing() {
     let cluster = cluster_with_buckets().await;
     for node in ["a", "b", "c", "d"] {
-        let client = cluster.at(node).clone().with_timeout(TIMEOUT).with_deadline(Some(1));
+        let client = cluster.at(node).clone().with_deadline(Some(1));
         for kind in KINDS {
-            let error = write(&client, kind, "late").await.unwrap_err();
+            let error = timeout(TIMEOUT, write(&client, kind, "late")).await.unwrap().unwrap_err();
             assert_eq!(error.code(), ErrorCode::Unavailable, "{kind} through {node}: {error}");
             assert_eq!(read(cluster.at(node), kind).await, None);
         }
