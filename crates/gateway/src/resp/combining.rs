@@ -26,7 +26,7 @@ struct SeriesState {
     unsent: VecDeque<TypedOp>,
     /// The results of the operations that were sent by an earlier command.
     results: VecDeque<OperationResult>,
-    /// Whether a combined write was rejected. Each command then gets its own verdict.
+    /// Whether a combined write was invalid. One command may be the cause, so each then gets its own verdict.
     is_separated: bool,
 }
 
@@ -36,11 +36,7 @@ pub(super) fn combinable_operation<'a>(
     backend: &Backend,
     size: usize,
 ) -> Option<&'a TypedOp> {
-    let operation = match command {
-        DataCommand::Key(_, operation, _) => operation,
-        DataCommand::Keys(operations, _) if let [(_, only)] = &operations[..] => only,
-        _ => return None,
-    };
+    let DataCommand::Key(_, operation, _) = command else { return None };
     // The stall rule checks the oldest command, which covers a later one unless that one was left unread.
     let may_join = !backend.age.was_unread && size <= COMMAND_BYTES_MAX;
     (may_join && is_write_with_short_reply(operation)).then_some(operation)
@@ -66,9 +62,9 @@ impl WriteSeries {
             let results = match applied {
                 Ok(results) if results.len() == count => results,
                 Ok(_) => vec![Err(CommandError::unexpected_response().after_write()); count],
-                Err(error) if error.prefix == ErrorPrefix::Unknown => vec![Err(error); count],
-                // Nothing has changed, so the later commands can try for themselves.
-                Err(error) if error.is_outage() || count == 1 => vec![Err(error)],
+                Err(error) if error.prefix == ErrorPrefix::Unknown || error.is_outage() || count == 1 => {
+                    vec![Err(error); count]
+                }
                 Err(_) => {
                     self.0.lock().is_separated = true;
                     continue;

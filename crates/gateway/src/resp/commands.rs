@@ -129,7 +129,10 @@ impl DataCommand {
     fn write_each(writes: impl DoubleEndedIterator<Item = (Bytes, TypedOp)>, format: FormatMany) -> Self {
         let mut seen = BTreeSet::new();
         let last_writes = Vec::from_iter(writes.rev().filter(|(key, _)| seen.insert(key.clone())));
-        Self::Keys(last_writes.into_iter().rev().collect(), format)
+        match <[_; 1]>::try_from(last_writes) {
+            Ok([(key, operation)]) => Self::new(key, operation, move |result| format(vec![result?])),
+            Err(last_writes) => Self::Keys(last_writes.into_iter().rev().collect(), format),
+        }
     }
 }
 

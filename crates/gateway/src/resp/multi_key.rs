@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply};
-use chinwag_client::window::{INITIAL_BYTES, Windowed};
+use chinwag_client::window::{BASE_OPERATIONS, INITIAL_BYTES, Windowed};
 use chinwag_protocol::memory::MemoryCharge;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt as _, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::backend::{Backend, OperationResult};
 use super::error::{CommandError, CommandResult, ErrorPrefix};
-use crate::shared::limits::COMMAND_TIMEOUT;
+use crate::shared::limits::{COMMAND_TIMEOUT, PIPELINE_MAX};
 
 /// The deadline of a command whose duration depends on the number of its keys, and which times out only without progress.
 pub(super) struct RenewedDeadline(Mutex<Instant>);
@@ -49,13 +49,19 @@ pub(super) async fn apply_each(
     let is_write = operations.iter().any(|(_, operation)| !operation.is_read());
     let group = (operations.len() > 1).then(|| Box::new(backend.admitted_together()));
     let backend = group.as_deref().unwrap_or(backend);
-    let requests = stream::iter(operations).map(|(key, operation)| backend.apply(key, operation));
+    // Each value is charged when it arrives, so as many reads may be in flight as in a pipeline.
+    let memory = &Mutex::new(memory);
+    let requests = stream::iter(operations).map(|(key, operation)| {
+        backend.apply(key, operation).map(|result| charge(result?, &mut memory.lock(), is_write))
+    });
     // All keys have the same deadline, so a narrow window would keep no request from expiring.
-    let mut results =
-        Windowed::new(requests).starting_at(2 * INITIAL_BYTES).sequential(backend.login.is_ordered);
+    let mut results = Windowed::new(requests)
+        .with_base(if is_write { BASE_OPERATIONS } else { PIPELINE_MAX })
+        .starting_at(2 * INITIAL_BYTES)
+        .sequential(backend.login.is_ordered);
     let mut charged = Vec::new();
     while let Some(result) = results.next().await {
-        match result.and_then(|reply| charge(reply, memory, is_write)) {
+        match result {
             // The other writes must finish before a later command on their keys starts.
             Err(error) if !is_write => return Err(error),
             result => charged.push(result),

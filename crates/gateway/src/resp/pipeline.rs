@@ -120,10 +120,6 @@ impl Pipeline {
                 (Some(series), DataCommand::Key(key, _, format)) => {
                     format(Box::pin(series.next_result(&backend, key)).await).map(|reply| (reply, 0))
                 }
-                (Some(series), DataCommand::Keys(_, format)) => {
-                    let result = Box::pin(series.next_result(&backend, keys[0].clone())).await;
-                    result.and_then(|reply| format(vec![reply])).map(|reply| (reply, 0))
-                }
                 (_, command) => execute(&backend, command, &mut memory).await,
             };
             finished.cancel();

@@ -32,7 +32,7 @@ use crate::shared::test_support::{change_policy, create_token};
 const LATENCY: Duration = Duration::from_millis(100);
 
 /// A node whose database 0 is an LWW bucket, and whose database 1 is typed. It responds after `LATENCY`, with
-/// 1 MiB for a get. The key `down` is unavailable, and the key `never` and typed writes get no response.
+/// 1 MiB for a get of any key but `missing`. The key `down` is unavailable, and the key `never` and typed writes get no response.
 #[derive(Debug, Default)]
 struct FakeNode {
     requests: Mutex<Vec<Request>>,
@@ -75,9 +75,9 @@ impl RequestHandler for FakeNode {
                 replies: vec![Ok(TypedReply::Integer(1)); operations.len()],
             })),
             Request::Key(KeyRequest::Read(ReadRequest { key, .. })) if key != "never" => {
-                let value = TypedValue::String(Bytes::from_static(&[0; 1 << 20]));
+                let value = (key != "missing").then(|| TypedValue::String(Bytes::from_static(&[0; 1 << 20])));
                 Some(Response::Get(GetResponse {
-                    replies: vec![Ok(TypedReply::Value(Some(value), None))],
+                    replies: vec![Ok(TypedReply::Value(value, None))],
                     ..GetResponse::default()
                 }))
             }
@@ -171,6 +171,8 @@ async fn commands_overlap_unless_they_share_a_key() {
     for (commands, replies, rounds) in [
         ("SET a 1; PING; SET down 1; SET b 1;", "+OK +PONG -TRYAGAIN +OK", 1),
         ("SET a 1; SET a 2; SET b 1; SET b 2;", "+OK +OK +OK +OK", 2),
+        ("SET a 1; DEL a; MSET a 2; SET a 3;", "+OK :1 +OK +OK", 2),
+        ("SET down 1; SET down 2; DEL down; SET down 3;", "-TRYAGAIN -TRYAGAIN -TRYAGAIN -TRYAGAIN", 2),
         ("SET a 1; MSET a 2 b 2 a 3; SET b 3;", "+OK +OK +OK", 3),
         ("SET a 1; MULTI; SET b 1; SET c 1; EXEC;", "+OK +OK +QUEUED +QUEUED *2 +OK +OK", 3),
         (
@@ -186,6 +188,15 @@ async fn commands_overlap_unless_they_share_a_key() {
         ("AUTH quorum+ordered x; SET a 1; MSET b 1 c 1;", "+OK +OK +OK", 3),
     ] {
         assert_eq!(connection.expect(commands, replies).await, rounds * LATENCY, "{commands}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_has_as_many_reads_in_flight_as_a_pipeline() {
+    let mut connection = TestConnection::open(false);
+    for (keys, rounds) in [(PIPELINE_MAX, 1), (PIPELINE_MAX + 1, 2)] {
+        let command = format!("EXISTS{};", " missing".repeat(keys));
+        assert_eq!(connection.expect(&command, ":0").await, rounds * LATENCY);
     }
 }
 
