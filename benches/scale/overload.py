@@ -1,7 +1,7 @@
 """The parts that overload real nodes: with too many requests, one hot key, one busy thread or many watches.
 
-The parts `sweep`, `resend` and `hot_key` limit each node's CPU time to `--cores` with a cgroup, and need root and the
-cpu controller of cgroups version 1.
+The parts `sweep`, `resend`, `heavy_writes` and `hot_key` limit each node's CPU time to `--cores` with a cgroup, and need
+root and the cpu controller of cgroups version 1.
 """
 
 import argparse
@@ -256,6 +256,25 @@ def resend(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("applied increments without a success, to all applied ones", applied - total["ok"], applied, "", 0.2)
 
 
+def heavy_writes(options: argparse.Namespace, cleanup: ExitStack) -> None:
+    """Offers five times the capacity for MSET of 200 keys, and for values of 30 KB, to nodes that have `--cores` each."""
+
+    def mset(keys: int, length: int) -> bytes:
+        pairs = (b"$5\r\n%05d\r\n$%d\r\n%s\r\n" % (random.randrange(KEYS), length, b"v" * length) for _ in range(keys))
+        return b"*%d\r\n$4\r\nMSET\r\n%s" % (1 + 2 * keys, b"".join(pairs))
+
+    cluster = ScaleCluster(options.binary, cleanup)
+    for case, request in [("200 keys", partial(mset, 200, 1)), ("30 KB", partial(mset, 1, 30_000))]:
+        with limited_cpu(cluster, options.cores):
+            capacity = asyncio.run(closed_loop(resp_ports(cluster), 9, 1, request))[0]["ok"] / SECONDS
+        limit = limited_cpu(cluster, options.cores)
+        outcomes = asyncio.run(open_loop(resp_ports(cluster), 90, 100, request, 5 * capacity, limit))
+        unknown = outcomes["unknown"]
+        report(f"{case}: successes, to the capacity", outcomes["ok"] / SECONDS, capacity, "/s", None)
+        report(f"{case}: unknown writes, to started ones", unknown, unknown + outcomes["ok"], "", 0.2)
+        cluster.wait_until_compacted()
+
+
 def hot_key(options: argparse.Namespace, cleanup: ExitStack) -> None:
     """Measures the writes of other keys beside writers and readers of small sets, and of one set of 1,000 members."""
     cluster = ScaleCluster(options.binary, cleanup)
@@ -380,4 +399,4 @@ def many_watches(options: argparse.Namespace, cleanup: ExitStack) -> None:
     report("the node's CPU time, to the time", node.cpu_seconds() - cpu_before, time.monotonic() - began, "s", None)
 
 
-PARTS = [sweep, resend, hot_key, large_hash, busy_thread, hasty_client, many_watches]
+PARTS = [sweep, resend, heavy_writes, hot_key, large_hash, busy_thread, hasty_client, many_watches]
