@@ -173,10 +173,8 @@ impl StoreState {
                 }
             }
         }
-        let new_dots = self.clocks.add(range.group, stored_dots).in_clock;
-        if !new_dots.is_empty() {
-            let mut batch = WriteBatch::default();
-            self.put_clock(&mut batch, range.group, new_dots.actors());
+        let mut batch = WriteBatch::default();
+        if self.recover_dots(&mut batch, range.group, stored_dots) {
             drop(self.engine.commit(batch));
         }
         true

@@ -85,6 +85,10 @@ impl StoreState {
         let (state, record) = new.map(|new| (new.state, new.record)).unzip();
         let after = state.as_deref();
         if let Some(before) = before {
+            // After a crash, the scan of the dirty leaves would no longer find the versions that this write replaces.
+            if after.is_some() && !self.forest.is_clean(group) {
+                self.recover_dots(batch, group, before.siblings().iter().map(|sibling| sibling.dot));
+            }
             self.put_clock_for_removed(batch, group, before, after.unwrap_or(&NO_STATE));
             if after.is_none() {
                 self.purged_deletes.record(batch, before);

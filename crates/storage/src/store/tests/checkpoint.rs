@@ -95,6 +95,21 @@ fn digests_are_correct_after_random_crashes() {
 }
 
 #[test]
+fn key_that_is_deleted_before_the_scan_after_a_crash_is_purged() {
+    let disk = FaultyDisk::default();
+    let store = open(&disk);
+    let replicated = foreign_state(9, 1, "v");
+    store.merge(&key("k"), &replicated).unwrap();
+    let after = disk.after_power_loss(disk.unsynced_batches());
+    drop(store);
+    let store = open(&after);
+    assert_eq!((stored(&store, &key("k")), store.clock(group(0))), (vec![value("v")], DotSet::EMPTY));
+    store.put(&key("k"), replicated.context(), Content::Tombstone, NOW_MS).unwrap();
+    rebuild_all_leaves(&store);
+    assert_eq!(store.purge(group(0), &[], NOW_MS, |_| true).unwrap().keys, 1);
+}
+
+#[test]
 fn a_clean_stop_leaves_nothing_to_scan() {
     let disk = FaultyDisk::default();
     let store = populated_store(&disk);
