@@ -211,13 +211,14 @@ def over_tcp(
     cluster: ScaleCluster,
     cores: float,
     rate: float | None,
+    capacity_clients: int = CAPACITY_CLIENTS,
 ) -> Counter[str]:
     """Like `over_quic`, with at most 9,000 requests in flight."""
     limit = limited_cpu(cluster, cores)
     if rate:
         return asyncio.run(open_loop(ports, connections, 9000 // connections, request, rate, limit))
     with limit:
-        return asyncio.run(closed_loop(ports, CAPACITY_CLIENTS, 1, request))[0]
+        return asyncio.run(closed_loop(ports, capacity_clients, 1, request))[0]
 
 
 def sweep(options: argparse.Namespace, cleanup: ExitStack) -> None:
@@ -265,10 +266,9 @@ def heavy_writes(options: argparse.Namespace, cleanup: ExitStack) -> None:
 
     cluster = ScaleCluster(options.binary, cleanup)
     for case, request in [("200 keys", partial(mset, 200, 1)), ("30 KB", partial(mset, 1, 30_000))]:
-        with limited_cpu(cluster, options.cores):
-            capacity = asyncio.run(closed_loop(resp_ports(cluster), 9, 1, request))[0]["ok"] / SECONDS
-        limit = limited_cpu(cluster, options.cores)
-        outcomes = asyncio.run(open_loop(resp_ports(cluster), 90, 100, request, 5 * capacity, limit))
+        outcomes_at = partial(over_tcp, resp_ports(cluster), 90, request, cluster, options.cores, capacity_clients=9)
+        capacity = outcomes_at(None)["ok"] / SECONDS
+        outcomes = outcomes_at(5 * capacity)
         unknown = outcomes["unknown"]
         report(f"{case}: successes, to the capacity", outcomes["ok"] / SECONDS, capacity, "/s", None)
         report(f"{case}: unknown writes, to started ones", unknown, unknown + outcomes["ok"], "", 0.2)

@@ -165,17 +165,10 @@ impl<T, E, F: Future<Output = Result<T, E>>, S: Stream<Item = F>> Windowed<S, F>
         self
     }
 
-    /// Sets the number of operations that the window always admits. The default is [`BASE_OPERATIONS`].
+    /// Sets the number of operations that the window always admits. The default is [`BASE_OPERATIONS`]. With 0, each operation
+    /// starts only after the previous one has ended.
     pub const fn with_base(mut self, base: usize) -> Self {
         self.window.base = base;
-        self
-    }
-
-    /// If true, each operation starts only after the previous one has ended.
-    pub const fn sequential(mut self, is_sequential: bool) -> Self {
-        if is_sequential {
-            self.window.base = 0;
-        }
         self
     }
 }

@@ -532,8 +532,9 @@ impl<'a> RegisterAttempts<'a> {
             };
             let attempt_timeout = attempt_timeout.min(self.time_left());
             let attempt_end = Instant::now() + attempt_timeout + RESPONSE_GRACE;
+            set_timeout(&mut request, attempt_timeout);
             let error = match &node {
-                Ok(node) => match call_node(node, &mut request, attempt_timeout, attempt_end).await {
+                Ok(node) => match call_node(node, &mut request, attempt_end).await {
                     Ok(response) => return Ok(response),
                     Err(error) => error,
                 },
@@ -585,11 +586,9 @@ fn set_timeout(request: &mut Request, timeout: Duration) {
 async fn call_node(
     node: &NodeConnection,
     request: &mut Request,
-    attempt_timeout: Duration,
     end: Instant,
 ) -> Result<Response, RequestError> {
     let address = node.address;
-    set_timeout(request, attempt_timeout);
     let error = match timeout_at(end, node.call_by(request, end)).await {
         Ok(Ok(response)) => return response,
         Ok(Err(error)) => error,

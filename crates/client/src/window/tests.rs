@@ -109,6 +109,6 @@ async fn windows_of_one_client_share_a_bound() {
 async fn sequential_window_runs_one_operation_at_a_time() {
     let cluster = FakeCluster::default();
     let writes = stream::iter(0..10).map(|_| cluster.request(Some(10), sleep(SYNC)));
-    assert_eq!(Windowed::new(writes).sequential(true).count().await, 10);
+    assert_eq!(Windowed::new(writes).with_base(0).count().await, 10);
     assert_eq!(cluster.peak.get(), 1);
 }

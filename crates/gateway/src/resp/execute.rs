@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use chinwag_client::typed::{TypedError, TypedOp};
-use chinwag_client::window::Windowed;
+use chinwag_client::window::{BASE_OPERATIONS, Windowed};
 use chinwag_protocol::memory::MemoryCharge;
 use futures_util::{StreamExt as _, stream};
 
@@ -79,7 +79,7 @@ async fn apply_by_key(
             if shares_read { vec![TypedOp::Read] } else { operations.clone() },
         )
     });
-    let mut responses = Windowed::new(requests).sequential(backend.login.is_ordered);
+    let mut responses = Windowed::new(requests).with_base(backend.login.window_base(BASE_OPERATIONS));
     let mut all_results = KeyResults::new();
     for (key, operations) in &by_key {
         let Some(results) = responses.next().await else { break };

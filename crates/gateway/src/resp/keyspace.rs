@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use chinwag_client::typed::{TypedOp, TypedReply};
-use chinwag_client::window::Windowed;
+use chinwag_client::window::{BASE_OPERATIONS, Windowed};
 use chinwag_client::{KeyPage, PAGE_KEYS_MAX};
 use chinwag_protocol::auth::AnnouncedChange;
 use chinwag_protocol::memory::MemoryCharge;
@@ -114,7 +114,8 @@ async fn flush(backend: &mut Backend, has_deleted: &mut bool) -> CommandResult<(
             Some(deadline.apply(&group, key, vec![TypedOp::Delete]))
         }));
         // The delete of a typed key reads its value, which may be large.
-        let mut deletes = Windowed::new(deletes).starting_at(0).sequential(backend.login.is_ordered);
+        let mut deletes =
+            Windowed::new(deletes).starting_at(0).with_base(backend.login.window_base(BASE_OPERATIONS));
         let mut outcome = Ok(());
         // The deletes in flight must finish before a later command starts.
         while let Some(results) = deletes.next().await {

@@ -89,6 +89,11 @@ impl Login {
         Self { principal, client, register_client, is_ordered, session }
     }
 
+    /// Returns the base of the window for a command on many keys: `base`, or 0 if the writes must keep their order.
+    pub(super) const fn window_base(&self, base: usize) -> usize {
+        if self.is_ordered { 0 } else { base }
+    }
+
     /// Continues the session of the connection's `previous` login. A client may renew its token at any time.
     pub(super) fn continuing(self, previous: Option<&Self>) -> Self {
         if let Some((session, earlier)) =

@@ -55,10 +55,8 @@ pub(super) async fn apply_each(
         backend.apply(key, operation).map(|result| charge(result?, &mut memory.lock(), is_write))
     });
     // All keys have the same deadline, so a narrow window would keep no request from expiring.
-    let mut results = Windowed::new(requests)
-        .with_base(if is_write { BASE_OPERATIONS } else { PIPELINE_MAX })
-        .starting_at(2 * INITIAL_BYTES)
-        .sequential(backend.login.is_ordered);
+    let base = backend.login.window_base(if is_write { BASE_OPERATIONS } else { PIPELINE_MAX });
+    let mut results = Windowed::new(requests).with_base(base).starting_at(2 * INITIAL_BYTES);
     let mut charged = Vec::new();
     while let Some(result) = results.next().await {
         match result {

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
-use turns::{Group, KeyTurns, Turn, WaitingRequest, is_large};
+use turns::{Group, KeyTurns, Turn, WaitingRequest};
 
 use super::Coordinator;
 use super::outcomes::{RequestOutcomes, Responder};
@@ -240,12 +240,12 @@ impl Coordinator {
     /// Lets the requests of a large set or hash take turns, because a get has found that its replicas differ. `state` is
     /// that of one replica.
     pub(super) fn record_divergence(&self, key: &StoreKey, state: &KeyState) {
-        if state.siblings().len() >= COLLECTION_SIBLINGS_MIN && is_large(state.weight()) {
+        if state.siblings().len() >= COLLECTION_SIBLINGS_MIN {
             self.add_to_turns(key, |turns| turns.record_divergence(state.weight(), Instant::now()));
         }
     }
 
-    /// Calls `add`, which makes `key` busy, and spawns the task that serves the key's turns if they begin.
+    /// Calls `add`, which may make `key` busy, and spawns the task that serves the key's turns if they begin.
     fn add_to_turns<T>(
         &self,
         key: &StoreKey,
@@ -256,6 +256,9 @@ impl Coordinator {
         let had_turns = turns.next_turn_at().is_some();
         let result = add(turns);
         let begun = (!had_turns && turns.next_turn_at().is_some()).then(|| rescheduled.clone());
+        if turns.is_unused() {
+            keys.remove(key);
+        }
         drop(keys);
         if let Some(rescheduled) = begun
             && let Some(this) = self.this.upgrade()

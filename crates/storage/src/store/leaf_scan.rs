@@ -174,7 +174,8 @@ impl StoreState {
             }
         }
         let mut batch = WriteBatch::default();
-        if self.recover_dots(&mut batch, range.group, stored_dots) {
+        self.recover_dots(&mut batch, range.group, stored_dots);
+        if batch.changes().next().is_some() {
             drop(self.engine.commit(batch));
         }
         true

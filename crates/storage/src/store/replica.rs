@@ -545,19 +545,18 @@ impl StoreState {
         }
     }
 
-    /// Adds the `dots` of stored versions to the replica clock, which may lack them after a crash or a loss. Returns true if the
-    /// clock has gained any, whose entries are then in `batch`.
+    /// Adds the `dots` of stored versions to the replica clock, which may lack them after a crash or a loss. The entries that
+    /// gain a dot are added to `batch`.
     pub(super) fn recover_dots(
         &mut self,
         batch: &mut WriteBatch,
         group: ReplicaGroup,
         dots: impl IntoIterator<Item = Dot>,
-    ) -> bool {
+    ) {
         let new_dots = self.clocks.add(group, dots).in_clock;
         if !new_dots.is_empty() {
             self.put_clock(batch, group, new_dots.actors());
         }
-        !new_dots.is_empty()
     }
 
     /// Adds to `batch` the unsaved replica clock entries of the actors whose versions are in `before` but not

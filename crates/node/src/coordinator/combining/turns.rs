@@ -124,10 +124,12 @@ impl<W: WaitingRequest, G: WaitingRequest> KeyTurns<W, G> {
         self.changing_until = Some(now + CHANGING_PERIOD);
     }
 
-    /// Records that a get has found the replicas different. One of them has a [large](is_large) state of `bytes`.
+    /// Records that a get has found the replicas different. One of them has a state of `bytes`.
     pub(super) fn record_divergence(&mut self, bytes: usize, now: Instant) {
-        self.record_change(bytes, now);
-        self.schedule_turn(self.pause / REQUESTS_PER_PAUSE, now);
+        if pause_of(bytes) >= TIMER_RESOLUTION {
+            self.record_change(bytes, now);
+            self.schedule_turn(self.pause / REQUESTS_PER_PAUSE, now);
+        }
     }
 
     /// Records the end of a group. Returns true if the next turn is now due earlier.
@@ -208,11 +210,6 @@ impl<W: WaitingRequest, G: WaitingRequest> KeyTurns<W, G> {
         let requests = u32::try_from(writes + self.gets.len()).unwrap_or(u32::MAX);
         self.pause * requests.min(REQUESTS_PER_PAUSE) / REQUESTS_PER_PAUSE
     }
-}
-
-/// Returns true if a key whose state has `bytes` has a pause that a timer can measure.
-pub(super) fn is_large(bytes: usize) -> bool {
-    pause_of(bytes) >= TIMER_RESOLUTION
 }
 
 fn pause_of(bytes: usize) -> Duration {
@@ -386,7 +383,8 @@ mod tests {
     #[test]
     fn gets_take_turns_from_a_divergence_until_the_key_has_stopped_changing() {
         let mut key = Key::new();
-        assert!(is_large(LARGE) && !is_large(100));
+        key.turns.record_divergence(100, key.now);
+        assert!(key.turns.is_unused());
         key.turns.record_divergence(LARGE, key.now);
         for millis in [1990, 10] {
             assert!(key.get('g') && key.get('h'));
